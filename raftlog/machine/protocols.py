@@ -168,7 +168,10 @@ class HasQuota(Protocol):
 
 @runtime_checkable
 class WithholdsEvents(Protocol):
-    """A state machine that keeps some of its earlier events from subscribers, such as those with erased data."""
+    """A state machine that keeps some of its earlier events from subscribers, such as those with erased data.
+
+    While it withholds any, the console does not show the arguments of its commands.
+    """
 
     def find_withheld_events(self) -> Callable[[str, str, bytes], bool] | None:
         """Return a test of an event's class name, key and MessagePack encoding, or None to withhold nothing."""

@@ -30,7 +30,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
         """,
         (0, 4): """
             changes_since diff_keys erase_history get_as_of keep_history key_history kv_trim_history list_as_of
-            lower_default_quota roll_back_keys set_store_quota store_usage
+            lower_default_quota roll_back_keys roll_back_page set_store_quota store_usage
         """,
     },
     "statemachines.kv.http": {

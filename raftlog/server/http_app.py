@@ -16,11 +16,12 @@ from raftlog.admin.redundancy import NoSuchNode, Redundancy
 from raftlog.admin.status import node_values
 from raftlog.client import Client
 from raftlog.core.ids import GroupId, NodeId
+from raftlog.machine.protocols import WithholdsEvents
 from raftlog.server.access import AccessRole
 from raftlog.server.address import Address
 from raftlog.server.admin_service import Administration
 from raftlog.server.console.cluster_page import ENTRIES_SHOWN, ClusterPage
-from raftlog.server.console.log_entries import entry_rows
+from raftlog.server.console.log_entries import entry_rows, without_arguments
 from raftlog.server.console.machine_page import MachinePages
 from raftlog.server.console.past_queries import PastReader
 from raftlog.server.console.status_poller import StatusPoller
@@ -136,7 +137,9 @@ class HttpApp:
             return []
         replica, entries = node.replica(group), node.newest_entries(group, ENTRIES_SHOWN)
         results = dict(replica.apply_queue.recent_results)
-        return entry_rows(entries, results, type(replica.applier.machine), ENTRIES_SHOWN)
+        rows = entry_rows(entries, results, type(machine := replica.applier.machine), ENTRIES_SHOWN)
+        has_erased = isinstance(machine, WithholdsEvents) and machine.find_withheld_events() is not None
+        return without_arguments(rows) if has_erased else rows
 
     async def _measure(self) -> ServerMetrics:
         context, grpc, node = self._context, self._grpc, self._server.node

@@ -86,17 +86,16 @@ def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
 
 
 def parse_datetime(text: str) -> datetime:
-    """Parse a time like the command line does. Without a time zone, the host's zone applies.
+    """Parse a time like the command line does. A date means its start, and the default zone is the host's.
 
     Example:
         parse_datetime("10min ago")
 
     Raises:
-        ValueError: the text is not a time, is ambiguous, or is only a date.
+        ValueError: the text is not a time, or is ambiguous.
     """
-    if isinstance(parsed := parse_time(text), Day):
-        raise ValueError(f"{text!r} is a whole day: add a time of day, such as 00:00")
-    return as_datetime(parsed)
+    parsed = parse_time(text)
+    return as_datetime(parsed.start if isinstance(parsed, Day) else parsed)
 
 
 def micros(time: datetime) -> Micros:

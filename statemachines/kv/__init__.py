@@ -4,7 +4,7 @@ The class and its events are defined here, because clusters store their module's
 
 - Parts of the class: `values`, `index`, `paging`, `operations`, `history`, `past`, `snapshot`, `sharding`, `roles`.
 - For clients: `watch` and `live_copy`, which build on `follower`.
-- Front ends: `http`, `console`, `cli`.
+- Front ends: `http`, `console` and `cli`, which share `moments`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -319,10 +319,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         _check_key(key)
         if if_version is not None:
             self._require_version(key, if_version)
-        self.__require_room_for(context, key, value)
+        self.__require_room_for(context, key, value, has_ttl=True)
         return self.__replace(context, key, value, ttl)
 
-    @command(shard_by="key")
+    @command(errors=(QuotaExceeded,), shard_by="key")
     def set_ttl(self, context: Context, key: str, ttl: Ttl | None) -> bool:
         """Make a key expire in `ttl` milliseconds, or never if `ttl` is None, and return whether the key exists.
 
@@ -333,6 +333,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if ttl is None:
             self._cancel_expiry(context, key)
         else:
+            self.__require_room_for(context, key, self._items[key].value, has_ttl=True)
             self._expire_after(context, key, ttl)
         return True
 
@@ -666,25 +667,50 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """
         past = self.__past()
         differences = past.all_differences(prefix, past.resolve(to))
-        lasting = [each for each in differences if not each.is_temporary]
         try:
-            self.__run(
-                context, [Put(each.key, each.old.value) if each.old else Delete(each.key) for each in lasting]
-            )
+            self.__run(context, operations := _undoing(differences))
         except TooLarge:
             raise TooManyChanges from None
-        deleted = sum(each.old is None for each in lasting)
-        return RolledBack(len(lasting) - deleted, deleted, len(differences) - len(lasting), past.version)
+        return RolledBack(*_counts(operations, differences), past.version)
 
-    @command(errors=(NoHistory, QuotaExceeded), shard_by="key")
-    def erase_history(self, context: Context, key: str) -> int:
-        """Erase a key's earlier values, and return their number. To erase the current value too, delete it first."""
-        past, current = self.__past(), self._items.get(key)
-        if current is None and not past.key_history(key, None, 1).changes:
-            self.__require_room(context, _ERASURE_OVERHEAD)
-        count = past.history.erase(key, current)
-        self.__erased[_digest(key)] = self._version + 1 if current is None else current.version
+    @command(errors=(*_PAST_ERRORS, TooLarge, QuotaExceeded, Unsupported), shard_by=tagged_prefix)
+    def roll_back_page(
+        self, context: Context, prefix: str, to: int, until: int, after: str | None = None
+    ) -> RolledBack:
+        """Run one step of a rollback that is too large for `roll_back_keys`. Repeat this with the result's `after`.
+
+        Keys that have changed after the version `until` stay as they are. The history may exceed its limits until the
+        last step, or for an hour after any other step.
+        """
+        past = self.__past()
+        page, until = (
+            past.diff(prefix, past.resolve(to), past.version, after, _KEYS_IN_STEP),
+            past.resolve(until),
+        )
+        differences = [
+            each for each in page.differences if each.skipped or past.is_unchanged(each.key, until)
+        ]
+        self.__validate(context, operations := _undoing(differences))
+        past.history.extend_limits(context.monotonic, self.__used_bytes())
+        self.__run(context, operations)
+        if page.after is None:
+            past.history.bounds.extension = None
         self.__trim_history(context)
+        conflicts = len(page.differences) - len(differences)
+        return RolledBack(*_counts(operations, differences), until, conflicts, page.after)
+
+    @command(errors=(QuotaExceeded, Unsupported), shard_by="key")
+    def erase_history(self, context: Context, key: str) -> int:
+        """Erase a key's earlier values from the history and the events, and return how many the history had.
+
+        To erase the current value too, delete the key first.
+        """
+        _require_level(context, _HISTORY_LEVEL)
+        current = self._items.get(key)
+        count = 0 if self.__history is None else self.__history.erase(key, current)
+        if not count and current is None and _digest(key) not in self.__erased:
+            self.__require_room(context, _ERASURE_OVERHEAD)
+        self.__erased[_digest(key)] = self._version + 1 if current is None else current.version
         return count
 
     @command
@@ -888,12 +914,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Raise the error that any of the operations would run into, and return the bytes that their events need."""
         if context.level < _LEVEL:
             _require_level(context)
-        event_bytes, needs_dry_run, has_bulk = 0, False, False
+        event_bytes, timer_bytes, needs_dry_run, has_bulk = 0, 0, False, False
         for operation in operations:
             if isinstance(operation, Put):
                 key, value_bytes, overridden = operation.key, len(operation.value), self.__overridden_write
                 if operation.ttl is not None or operation.lease is not None or operation.session:
                     self.__validate_expiry(context, operation)
+                    timer_bytes += _TIMER_OVERHEAD * (operation.ttl is not None and key not in self._expiring)
             elif isinstance(operation, Increment):
                 key, value_bytes, overridden = operation.key, 20, self.__overridden_write
                 needs_dry_run = True
@@ -920,11 +947,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise TooLarge("events", context.event_room)
         limit = self.__limit()
         may_exceed = (
-            limit is not None and self.__used_bytes() + event_bytes + KEY_OVERHEAD * len(operations) > limit
+            limit is not None
+            and self.__used_bytes() + event_bytes + timer_bytes + KEY_OVERHEAD * len(operations) > limit
         )
         if needs_dry_run or may_exceed:
             (dry_run := DryRun(self._items, self._keys)).run(operations)
-            if may_exceed and (growth := dry_run.growth()) > 0:
+            if may_exceed and (growth := dry_run.growth() + timer_bytes) > 0:
                 self.__require_room(context, growth)
         return event_bytes
 
@@ -965,8 +993,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         ):
             raise QuotaExceeded(self.__used_bytes(), quota.size)
 
-    def __require_room_for(self, context: Context, key: str, value: bytes) -> None:
-        if (growth := stored_size(key, Versioned(value, 0)) - stored_size(key, self._items.get(key))) > 0:
+    def __require_room_for(self, context: Context, key: str, value: bytes, *, has_ttl: bool = False) -> None:
+        timer = _TIMER_OVERHEAD * (has_ttl and key not in self._expiring)
+        if (
+            growth := timer + stored_size(key, Versioned(value, 0)) - stored_size(key, self._items.get(key))
+        ) > 0:
             self.__require_room(context, growth)
 
     # Recording the past
@@ -1211,6 +1242,7 @@ _HISTORY_LEVEL = 9
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)
 _TIMER_OVERHEAD = 800
 """The bytes that a TTL or a lease counts towards the quota."""
+_KEYS_IN_STEP = 500
 _ERASURE_OVERHEAD = 120
 _MIN_TRIM_INTERVAL = 1_000_000
 _HISTORY_TIMER = "KeyValue.history"
@@ -1221,6 +1253,19 @@ _RECLAIM_TIMER = "KeyValue.reclaim"
 _LEASE_TIMER = "KeyValue.lease"
 _SHORT_KEY = MAX_KEY // 4
 """The key length in characters up to which no size check is needed, as UTF-8 uses at most 4 bytes each."""
+
+
+def _undoing(differences: Sequence[Difference]) -> list[Put | Delete]:
+    return [
+        Put(each.key, each.old.value) if each.old else Delete(each.key)
+        for each in differences
+        if not each.skipped
+    ]
+
+
+def _counts(operations: Sequence[Put | Delete], differences: Sequence[Difference]) -> tuple[int, int, int]:
+    written = sum(isinstance(each, Put) for each in operations)
+    return written, len(operations) - written, len(differences) - len(operations)
 
 
 def _digest(key: str) -> bytes:

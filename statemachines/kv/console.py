@@ -5,7 +5,7 @@ from itertools import pairwise
 
 from raftlog import CallFailed, ConsolePage, MachineError
 from statemachines.kv import MAX_TTL, Entry, IfVersion, KeyValue, Mismatch, NoHistory, NotKept, Put
-from statemachines.kv.values import parse_moment
+from statemachines.kv.moments import parse_moment
 
 _ROWS = 50
 _MAX_DIFF_PAGES = 200
@@ -236,7 +236,7 @@ async def _render_history(page: ConsolePage, key: str) -> None:
             page.time(change.time),
             change.version,
             "(deleted)" if change.value is None else change.value,
-            "" if change.previous is None else change.previous.value,
+            page.time(None) if change.previous is None else change.previous.value,
             page.link("Changes since", prefix=key, since=change.version - 1),
         ]
         for change in history.changes
@@ -273,8 +273,8 @@ async def _render_changes(page: ConsolePage, prefix: str) -> None:
     rows = (
         [
             page.link(each.key, key=each.key),
-            *("(absent)" if side is None else side.value for side in (each.old, each.new)),
-            "skips this temporary key" if each.is_temporary else "writes" if each.old else "deletes",
+            *("(none)" if side is None else side.value for side in (each.old, each.new)),
+            f"skips this {each.skipped} key" if each.skipped else "writes" if each.old else "deletes",
         ]
         for each in diff.differences
     )

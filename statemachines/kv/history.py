@@ -16,13 +16,14 @@ VERSION_OVERHEAD = 300
 """The bytes that a kept version counts in addition to its key and value."""
 _LONG_CHAIN = 256
 """The length from which a chain becomes a deque, which needs more memory than a list but drops its head at once."""
+_EXTENSION_MICROS = 3600 * 1_000_000
 _KEYS_IN_RECORD = 8
 """Few enough that a snapshot's chunk stays small with values of 1 MiB."""
 version_of = attrgetter("version")
 
 
 class Write(msgspec.Struct, frozen=True, array_like=True, tag="write", gc=False):
-    """A change of one key. If `previous` has the change's own version, the key's earlier values were erased."""
+    """A change of one key. An erased `previous` is empty, and has a negated version."""
 
     version: int
     time: int
@@ -33,6 +34,8 @@ class Write(msgspec.Struct, frozen=True, array_like=True, tag="write", gc=False)
     previous: Versioned | None
     was_temporary: bool
     """Whether the previous value had a TTL, a lease or a session when it was replaced."""
+    is_erased: bool = False
+    """Whether `value` was erased, and is empty."""
 
 
 class BulkDeletion(msgspec.Struct, frozen=True, array_like=True, tag="bulk", gc=False):
@@ -78,16 +81,23 @@ class BulkDeletion(msgspec.Struct, frozen=True, array_like=True, tag="bulk", gc=
         self.was_temporary.extend(other.was_temporary)
 
 
+class Extension(msgspec.Struct, frozen=True, array_like=True):
+    """Wider limits until a monotonic time, so that the steps of a rollback do not push out its target."""
+
+    versions: int
+    bytes: int
+    until: int
+
+
 class Bounds(msgspec.Struct, array_like=True, tag="history"):
     """The limits of a history, and the versions at which it can be read."""
 
     limits: HistoryLimits
     oldest: int
     oldest_time: int
-    erased_to: int = 0
-    """The latest version whose change was erased. The changes up to it are incomplete."""
     gaps: tuple[tuple[int, int], ...] = ()
     """The versions before and after each restore. Those in between belong to a lost history."""
+    extension: Extension | None = None
 
 
 HistoryRecord: TypeAlias = Bounds | Write | BulkDeletion
@@ -100,7 +110,7 @@ class History:
 
     Invariants:
 
-    - From `start` on, `log` has every change after `bounds.oldest` that was not erased, ordered by version and key.
+    - From `start` on, `log` has every change after `bounds.oldest`, ordered by version and key.
     - `chains` has the writes of `log` by key, and `bulks` has its other items. Snapshots share the items.
     - `removed` has exactly the keys whose chain ends with a deletion.
     """
@@ -145,7 +155,9 @@ class History:
 
     @property
     def next_expiry(self) -> int | None:
-        """The monotonic time at which the oldest change is too old, or None."""
+        """The monotonic time at which the oldest change is too old or the extension ends, or None."""
+        if self.bounds.extension is not None:
+            return self.bounds.extension.until
         if (age := self.bounds.limits.age) is None or self.start == len(self.log):
             return None
         return self.log[self.start].time - self.log[self.start].left_out + age * 1000
@@ -153,9 +165,12 @@ class History:
     def trim(self, max_versions: int, now: int | None = None) -> bool:
         """Drop about `max_versions` at most, and return whether the limits hold. Age counts only with `now`."""
         bounds, log, floor = self.bounds, self.log, self.versions - max_versions
+        if now is not None and bounds.extension is not None and bounds.extension.until <= now:
+            bounds.extension = None
+        limits = bounds.extension or bounds.limits
         while (
-            self.versions > bounds.limits.versions
-            or self.bytes > bounds.limits.bytes
+            self.versions > limits.versions
+            or self.bytes > limits.bytes
             or (now is not None and (expiry := self.next_expiry) is not None and expiry <= now)
         ):
             if self.versions <= floor:
@@ -183,31 +198,48 @@ class History:
                 self.chains[oldest.key] = deque(chain)
         return True
 
+    def extend_limits(self, now: int, store_bytes: int) -> None:
+        """Make room for undoing every kept change, for the next hour."""
+        limits, earlier = self.bounds.limits, self.bounds.extension
+        wider = (
+            Extension(2 * limits.versions, min(2 * limits.bytes + store_bytes, 2**63), 0)
+            if earlier is None
+            else earlier
+        )
+        self.bounds.extension = replace(wider, until=now + _EXTENSION_MICROS)
+
     def erase(self, key: str, current: Versioned | None) -> int:
-        """Remove every trace of a key except its current value, and return the number of earlier values."""
-        erased, kept = list(self.chains.pop(key, ())), list[Write]()
-        self.removed.discard(key)
-        if erased:
-            start = bisect_left(self.log, erased[0].version, self.start, key=version_of)
-            stop = bisect_right(self.log, erased[-1].version, self.start, key=version_of)
-            if current is not None and current.version == erased[-1].version:
-                kept = self.chains[key] = [replace(erased[-1], previous=current, was_temporary=False)]
-            others = (
-                item for item in self.log[start:stop] if not (isinstance(item, Write) and item.key == key)
-            )
-            self.log[start:stop] = [*others, *kept]
+        """Blank all values of a key except the current one, and return their number."""
+        count = 0
+
+        def blank(previous: Versioned) -> Versioned:
+            nonlocal count
+            count += previous.version > 0
+            self.bytes -= len(previous.value)
+            return Versioned(b"", -abs(previous.version))
+
+        def erased(write: Write) -> Write:
+            previous = write.previous and blank(write.previous)
+            if write.value is None or (current is not None and current.version == write.version):
+                return replace(write, previous=previous)
+            return replace(write, previous=previous, value=b"", is_erased=True)
+
+        if key in self.chains:
+            chain = self.chains[key] = list(map(erased, self.chains[key]))
+            start = bisect_left(self.log, chain[0].version, self.start, key=version_of)
+            stop = bisect_right(self.log, chain[-1].version, self.start, key=version_of)
+            writes = iter(chain)
+            self.log[start:stop] = [
+                next(writes) if isinstance(item, Write) and item.key == key else item
+                for item in self.log[start:stop]
+            ]
         for number, bulk in enumerate(self.bulks):
-            if (write := bulk.find(key)) is not None:
-                erased.append(write)
-                rest = bulk.part(0, at := bisect_left(bulk.keys, key))
-                rest.extend(bulk.part(at + 1, None))
-                self.bulks[number] = self.log[
-                    bisect_left(self.log, bulk.version, self.start, key=version_of)
-                ] = rest
-        self.versions += len(kept) - len(erased)
-        self.bytes += len(kept) * _size(key, current) - sum(_size(key, write.previous) for write in erased)
-        self.bounds.erased_to = max([self.bounds.erased_to, *map(version_of, erased)])
-        return sum(write.previous is not None and write.previous.version < write.version for write in erased)
+            if bulk.find(key) is not None:
+                copy, at = replace(bulk, previous=bulk.previous.copy()), bisect_left(bulk.keys, key)
+                copy.previous[at] = blank(copy.previous[at])
+                place = bisect_left(self.log, bulk.version, self.start, key=version_of)
+                self.bulks[number] = self.log[place] = copy
+        return count
 
     def capture(self) -> HistoryView:
         return replace(self.bounds), self.log[self.start :]
@@ -234,7 +266,7 @@ class History:
         return Versioned(last.value, last.version)
 
 
-_AS_LAST_WRITTEN = Versioned(b"", -1)
+_AS_LAST_WRITTEN = Versioned(b"", 0)
 """In a snapshot, the previous value that the key's preceding record has."""
 
 

@@ -46,7 +46,7 @@ from statemachines.kv import (
     RolledBack,
 )
 from statemachines.kv.follower import Follower, as_changes
-from statemachines.kv.values import parse_moment
+from statemachines.kv.moments import parse_moment
 from statemachines.kv.watch import change_pages
 
 P = TypeVar("P", Listing, Diff)

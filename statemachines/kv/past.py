@@ -5,7 +5,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from itertools import groupby
+from itertools import groupby, islice
 from operator import attrgetter
 
 from sortedcontainers import SortedList
@@ -23,12 +23,16 @@ from statemachines.kv.values import (
     KeyHistory,
     Listing,
     NotKept,
+    NotKeptCause,
     TooManyChanges,
     Versioned,
 )
 
 MAX_STEPS = 20_000
-"""The number of keys or changes after which a page ends even if it is empty, so that other calls do not wait."""
+"""The number of keys or changes after which a page ends even if it is empty, so that other calls do not wait.
+
+The command `roll_back_page` ends with a page of `diff`, so changing where those pages end needs a feature level.
+"""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -48,28 +52,33 @@ class PastReader:
         if at is None:
             return self.version
         if isinstance(at, int):
-            if not bounds.oldest <= at <= self.version or any(low < at < high for low, high in bounds.gaps):
-                raise NotKept(bounds.oldest, bounds.oldest_time, self.version)
+            if not bounds.oldest <= at <= self.version:
+                raise self._not_kept("old" if at < bounds.oldest else "future")
+            if any(low < at < high for low, high in bounds.gaps):
+                raise self._not_kept("lost")
             return at
         if (time := (at - _EPOCH) // timedelta(microseconds=1)) < bounds.oldest_time:
-            raise NotKept(bounds.oldest, bounds.oldest_time, self.version)
+            raise self._not_kept("old")
         end = bisect_right(history.log, time, history.start, key=attrgetter("time"))
         return history.log[end - 1].version if end > history.start else bounds.oldest
 
     def get(self, key: str, version: int) -> Versioned | None:
         stored, _ = self._find(key, version)
-        if stored is not None and stored.version > version:
-            raise self._erased_before(stored.version)
+        if _is_erased(stored):
+            raise self._not_kept("erased")
         return stored
+
+    def is_unchanged(self, key: str, since: int) -> bool:
+        return self._find(key, since)[0] == self.items.get(key)
 
     def key_history(self, key: str, before: int | None, limit: int) -> KeyHistory:
         before = self.version + 1 if before is None else before
         chain = self.history.chains.get(key, ())
         stop = bisect_left(chain, before, key=version_of)
         deletions = (bulk.find(key) for bulk in reversed(self.history.bulks) if bulk.version < before)
-        writes = list(chain)[max(0, stop - limit - 1) : stop]  # indexing is slow in the middle of a deque
+        writes = islice(reversed(chain), len(chain) - stop, None)
         page = _Changes(limit)
-        for write in heapq.merge(reversed(writes), filter(None, deletions), key=version_of, reverse=True):
+        for write in heapq.merge(writes, filter(None, deletions), key=version_of, reverse=True):
             if not page.add(write):
                 return KeyHistory(tuple(page.changes), page.changes[-1].version)
         return KeyHistory(tuple(page.changes), None)
@@ -77,8 +86,6 @@ class PastReader:
     def changes(self, prefix: str, version: int, after: str | None, limit: int) -> ChangePage:
         history, page = self.history, _Changes(limit)
         reached = self.resolve(version if after is None else version - 1)
-        if reached < history.bounds.erased_to:
-            raise self._erased_before(history.bounds.erased_to)
         first = bisect_right(history.log, reached, history.start, key=version_of)
         for at in range(first, len(history.log)):
             item = history.log[at]
@@ -150,15 +157,11 @@ class PastReader:
     def _max_keys(self) -> int:
         return max(2, MAX_STEPS // (2 + len(self.history.bulks)))
 
-    def _erased_before(self, version: int) -> NotKept:
-        history = self.history
-        at = min(bisect_left(history.log, version, history.start, key=version_of), len(history.log) - 1)
-        return NotKept(
-            version, history.log[at].time if at >= history.start else history.bounds.oldest_time, self.version
-        )
+    def _not_kept(self, cause: NotKeptCause) -> NotKept:
+        return NotKept(cause, self.history.bounds.oldest, self.history.bounds.oldest_time, self.version)
 
     def _find(self, key: str, version: int) -> tuple[Versioned | None, bool]:
-        """Return a key's value at a version and whether it was temporary. For an erased value, return the next one."""
+        """Return a key's value at a version and whether it was temporary."""
         chain = self.history.chains.get(key)
         change = (
             chain[bisect_right(chain, version, key=version_of)]
@@ -170,15 +173,15 @@ class PastReader:
                 change = bulk.find(key) or change
         if change is None:
             return (stored := self.items.get(key)), stored is not None and self.is_temporary(key)
-        if change.previous is not None and change.previous.version == change.version:
-            return self._find(key, change.version)
         return change.previous, change.was_temporary
 
     def _difference(self, key: str, since: int, until: int) -> Difference | None:
         (old, was_temporary), (new, is_temporary) = self._find(key, since), self._find(key, until)
+        if old != new and (_is_erased(old) or _is_erased(new)):
+            return Difference(key, _unless_erased(old), _unless_erased(new), "erased")
         if (old and old.value) == (new and new.value):
             return None
-        return Difference(key, old, new, is_temporary if old is None else was_temporary)
+        return Difference(key, old, new, "temporary" if was_temporary or is_temporary else None)
 
     def _keys(self, start: str, stop: str | None, *, reverse: bool) -> Iterator[str]:
         """Yield the keys in a range that exist, or have existed at a kept version."""
@@ -211,7 +214,7 @@ class PastReader:
                 start = max(start, following)
             for key in self._keys(start, stop, reverse=reverse):
                 (stored, _), folder = self._find(key, version), folder_of(key)
-                if stored is None or stored.version > version:
+                if stored is None or _is_erased(stored):
                     if key != folder or reverse:  # as `after`, this name would skip the folder
                         yield key, False
                 elif folder is None:
@@ -232,12 +235,22 @@ class _Changes:
 
     def add(self, write: Write) -> bool:
         """Add a change, or return False if the page is full."""
+        if write.is_erased:
+            return True
         if len(self.changes) == self._limit or self._size > PAGE_BYTES:
             return False
-        previous = write.previous if write.previous and write.previous.version < write.version else None
+        previous = _unless_erased(write.previous)
         self.changes.append(Change(write.key, write.value, write.version, write.time, previous))
         self._size += len(write.key) + len(write.value or b"") + len(previous.value if previous else b"")
         return True
+
+
+def _is_erased(stored: Versioned | None) -> bool:
+    return stored is not None and stored.version < 0
+
+
+def _unless_erased(stored: Versioned | None) -> Versioned | None:
+    return None if _is_erased(stored) else stored
 
 
 def _span(bulk: BulkDeletion, start: str, stop: str | None) -> range:

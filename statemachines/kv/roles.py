@@ -23,7 +23,9 @@ _ARGUMENTS: Mapping[object, tuple[str, str]] = {
         ),
         ("write", "key"),
     ),
-    **dict.fromkeys((KeyValue.delete_prefix, KeyValue.roll_back_keys), ("write", "prefix")),
+    **dict.fromkeys(
+        (KeyValue.delete_prefix, KeyValue.roll_back_keys, KeyValue.roll_back_page), ("write", "prefix")
+    ),
     **dict.fromkeys((KeyValue.key_history, KeyValue.get_as_of), ("read", "key")),
     **dict.fromkeys((KeyValue.list_as_of, KeyValue.changes_since, KeyValue.diff_keys), ("read", "prefix")),
 }

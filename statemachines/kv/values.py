@@ -1,6 +1,5 @@
 """The limits, errors, arguments and results of `KeyValue`. Import them from `statemachines.kv`."""
 
-import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Annotated, Literal, TypeAlias
@@ -32,13 +31,6 @@ Size = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 Moment: TypeAlias = Int64 | Annotated[datetime, msgspec.Meta(tz=True)]
 """A version of the store, or a time with a time zone."""
 Comparison: TypeAlias = Literal["==", "!=", "<", ">"]
-
-
-def parse_moment(text: str) -> int | datetime:
-    """Parse a version, or a time such as `10min ago`. Unix time needs an `@`. Raises ValueError."""
-    if not (version := re.fullmatch(r'\s*"?(?:v|version )?([0-9]{1,18})"?\s*', text, re.IGNORECASE)):
-        return raftlog.parse_datetime(text)
-    return int(version[1])
 
 
 class KeyTooLong(MachineError):
@@ -120,11 +112,21 @@ class NoHistory(MachineError):
         return "the store keeps no past versions: `raftlog kv retention on` keeps them from now on"
 
 
+NotKeptCause: TypeAlias = Literal["old", "future", "lost", "erased"]
+_CAUSES = {
+    "old": "that version or time is too old",
+    "future": "that version does not exist yet (write @ before a Unix time)",
+    "lost": "that version was lost when the store was restored",
+    "erased": "the key's value at that version or time was erased",
+}
+
+
 class NotKept(MachineError):
     """The version or time is too old, was erased or lost in a restore, or the version does not exist yet."""
 
+    cause: NotKeptCause
     oldest: int
-    """The oldest version for which the call can succeed."""
+    """The oldest version that the store keeps."""
     oldest_time: int
     """The time of that version, in microseconds since the Unix epoch."""
     newest: int
@@ -132,7 +134,7 @@ class NotKept(MachineError):
     def __str__(self) -> str:
         time = datetime.fromtimestamp(-(-self.oldest_time // 1_000_000), UTC)
         return (
-            f"that version or time is not kept: the oldest version is {self.oldest}, from "
+            f"{_CAUSES[self.cause]}: the oldest version is {self.oldest}, from "
             f"{time:%Y-%m-%d %H:%M:%S} UTC, and the newest is {self.newest}"
         )
 
@@ -384,8 +386,8 @@ class Difference(msgspec.Struct, frozen=True, array_like=True, gc=False):
     key: str
     old: Versioned | None
     new: Versioned | None
-    is_temporary: bool
-    """Whether the old value, or else the new one, has a TTL, lease or session. A rollback skips such keys."""
+    skipped: Literal["temporary", "erased"] | None
+    """Why a rollback skips the key: either value has a TTL, lease or session, or was erased and is None here."""
 
 
 class Diff(msgspec.Struct, frozen=True, array_like=True):
@@ -399,13 +401,17 @@ class Diff(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RolledBack(msgspec.Struct, frozen=True, array_like=True):
-    """The numbers of keys that a rollback has written, deleted, and skipped as temporary."""
+    """The numbers of keys that a rollback has written, deleted, and skipped as temporary or erased."""
 
     written: int
     deleted: int
     skipped: int
     before: int
     """The store's version before the rollback. Roll back to it to undo the rollback."""
+    conflicts: int = 0
+    """The number of keys that `roll_back_page` has left because they changed after `until`."""
+    after: str | None = None
+    """The `after` argument of the next `roll_back_page`, or None when the rollback is complete."""
 
 
 class HistoryUsage(msgspec.Struct, frozen=True, array_like=True):

@@ -36,6 +36,11 @@ def entry_rows(
     return rows
 
 
+def without_arguments(rows: Iterable[dict[str, object]]) -> list[dict[str, object]]:
+    """Return rows that name only the commands, for a state machine whose log may have erased data."""
+    return [row | {"text": str(row["text"]).partition("(")[0]} for row in rows]
+
+
 def _rows(
     entry: Entry, results: Sequence[Result] | None, kind: type[StateMachine]
 ) -> Iterator[dict[str, str]]:

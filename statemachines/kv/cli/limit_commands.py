@@ -15,7 +15,7 @@ from statemachines.kv.cli.past_commands import time_text
 
 def _parse_limit(text: str) -> int:
     if not 1024 <= (size := parse_size(text)) < 2**63:
-        raise ValueError(f"{text!r} is out of range: give at least 1KiB, with a unit, such as 2GiB")
+        raise ValueError(f"{text!r} is out of range: give 1KiB to 8000PiB, with a unit, such as 2GiB")
     return size
 
 

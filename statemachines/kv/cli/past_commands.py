@@ -1,22 +1,22 @@
 """The commands of `raftlog kv` for past versions: `history`, `diff`, `rollback` and `erase`."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
 import click
 
-from raftlog import BlockingCalls, BlockingClient, Invocation, Ok, has_shard_tag
+from raftlog import BlockingCalls, BlockingClient, Invocation, MachineError, has_shard_tag
 from statemachines.cli_arguments import KEY, ParsedType, TextCommand
-from statemachines.kv import Change, Difference, KeyValue, Listing, Mismatch, Unsupported, Versioned
+from statemachines.kv import Change, Difference, KeyValue, Listing, RolledBack, Versioned
 from statemachines.kv.cli.export_file import value_as_json
 from statemachines.kv.cli.output import as_line, keys_text, progress_bar
-from statemachines.kv.values import parse_moment
+from statemachines.kv.moments import parse_moment
 from statemachines.kv.watch import watch_since
 
 MOMENT = ParsedType("version|time", parse_moment)
-_STEP_KEYS = 200
 _MOMENT_HELP = "a version, or a time such as '10min ago' or '2026-05-01 14:04'."
 
 
@@ -70,10 +70,10 @@ def diff(
     with raftlog.connect(KeyValue) as client:
         differences = _merged(_read_diffs(client, argument or prefix or "", since, until))
     lines = (
-        f"{sign} {as_line(each.key, side.value)}"
+        f"? {as_line(each.key, None)} (erased)" if side is None else f"{sign} {as_line(each.key, side.value)}"
         for each in differences
         for sign, side in (("-", each.old), ("+", each.new))
-        if side is not None
+        if side is not None or (each.skipped == "erased" and (sign == "-" or each.old))
     )
     raftlog.answer({"differences": list(map(_difference_as_json, differences))}, "\n".join(lines) or None)
 
@@ -82,7 +82,9 @@ def diff(
 @click.option("--prefix", type=KEY, required=True, help="Roll back the keys that start with this text.")
 @click.option("--to", type=MOMENT, required=True, help=f"The state to return to: {_MOMENT_HELP}")
 @click.option("--dry-run", is_flag=True, help="Only print what would change.")
-@click.option("--in-steps", is_flag=True, help="Write key by key, without a limit. Readers see the steps.")
+@click.option(
+    "--in-steps", is_flag=True, help="Write 500 keys at a time, without a limit. Readers see the steps."
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation if the prefix is empty.")
 @click.pass_obj
 def rollback(
@@ -92,7 +94,7 @@ def rollback(
 
     Keys with a TTL, lease or session are skipped. Exit code 1: with --in-steps, other clients changed some keys first.
     """
-    counts, befores = Counter(written=0, deleted=0, skipped=0, conflicts=0), list[int]()
+    counts, before = Counter(written=0, deleted=0, skipped=0, conflicts=0), None
     with raftlog.connect(KeyValue) as client:
         shards = _read_diffs(client, prefix, to, None)
         differences = _merged(shards)
@@ -110,12 +112,14 @@ def rollback(
                 f"The prefix is empty. Roll back {keys_text(len(differences))}?", abort=True, err=True
             )
         try:
-            for shard in shards:
-                befores.append(
-                    _write_in_steps(shard, counts) if in_steps else _write_at_once(shard, prefix, counts)
-                )
-        except Unsupported as error:
-            raise raftlog.refuse(f"{error.reason}, or use --in-steps; nothing was changed") from error
+            with progress_bar() as bar:
+                task = bar.add_task("writing", total=len(differences))
+                for number, shard in enumerate(shards):
+                    with _naming_shard(number, len(shards)):
+                        for step in _roll_back(shard, prefix, in_steps=in_steps):
+                            counts.update({name: getattr(step, name) for name in counts})
+                            before = step.before if len(shards) == 1 else None
+                            bar.update(task, completed=counts.total())
         except BaseException:
             again = to if isinstance(to, int) else repr(to.isoformat())
             if done := counts["written"] + counts["deleted"]:
@@ -123,12 +127,9 @@ def rollback(
                     f"{keys_text(done)} are rolled back; to finish, repeat with --to {again}", err=True
                 )
             raise
-    before = befores[0] if len(befores) == 1 else None
     lines = [f"wrote {keys_text(counts['written'])}, and deleted {counts['deleted']:,}"]
     if counts["skipped"]:
-        lines.append(
-            f"skipped {keys_text(counts['skipped'])} with a TTL, lease or session; --dry-run lists them"
-        )
+        lines.append(f"skipped {keys_text(counts['skipped'])} as temporary or erased; --dry-run lists them")
     if counts["conflicts"]:
         lines.append(f"left {keys_text(counts['conflicts'])} that other clients changed meanwhile")
     if before is not None:
@@ -144,7 +145,7 @@ def rollback(
 def erase(raftlog: Invocation, key: str) -> None:
     """Erase the earlier values of KEY. Its current value stays, unless you delete the key first.
 
-    No client can read the values afterwards. For disks and backups, see `raftlog docs kv-history#erase-a-keys-past`.
+    Reads and watches no longer return the values. For disks and backups, see `raftlog docs kv-history#erase-a-keys-past`.
     """
     with raftlog.connect(KeyValue) as client:
         count = client.call(KeyValue.erase_history, key)
@@ -181,17 +182,13 @@ def _read_diffs(
     shards = [client] if has_shard_tag(prefix) else client.shards(KeyValue)
     if len(shards) > 1 and (isinstance(since, int) or isinstance(until, int)):
         raise click.UsageError(
-            "each shard counts its own versions: give a time, or one shard as in --machine kv.0"
+            "each shard counts its own versions: give a time, or one shard as in --machine NAME.0"
         )
-    for time in (since, until):
-        if isinstance(time, datetime) and time > datetime.now(UTC):
-            raise click.UsageError(
-                f"{time:%Y-%m-%d %H:%M:%S %Z} is in the future: check the date and the time zone"
-            )
     diffs = []
     with progress_bar() as bar:
-        for shard in bar.track(shards, description="comparing"):
-            page = shard.call(KeyValue.diff_keys, prefix, since, until)
+        for number, shard in enumerate(bar.track(shards, description="comparing")):
+            with _naming_shard(number, len(shards)):
+                page = shard.call(KeyValue.diff_keys, prefix, since, until)
             diffs.append(_ShardDiff(shard, page.since, page.until, list(page.differences)))
             while page.after is not None:
                 page = shard.call(KeyValue.diff_keys, prefix, page.since, page.until, after=page.after)
@@ -204,37 +201,28 @@ def _merged(shards: Sequence[_ShardDiff]) -> list[Difference]:
 
 
 def _outcome(difference: Difference) -> str:
-    return "skipped" if difference.is_temporary else "written" if difference.old else "deleted"
+    return "skipped" if difference.skipped else "written" if difference.old else "deleted"
 
 
-def _write_at_once(shard: _ShardDiff, prefix: str, counts: Counter[str]) -> int:
-    result = shard.client.call(KeyValue.roll_back_keys, prefix, shard.since)
-    counts.update(written=result.written, deleted=result.deleted, skipped=result.skipped)
-    return result.before
+def _roll_back(shard: _ShardDiff, prefix: str, *, in_steps: bool) -> Iterator[RolledBack]:
+    if not in_steps:
+        yield shard.client.call(KeyValue.roll_back_keys, prefix, shard.since)
+        return
+    after = None
+    while True:
+        yield (step := shard.client.call(KeyValue.roll_back_page, prefix, shard.since, shard.until, after))
+        if (after := step.after) is None:
+            return
 
 
-def _write_in_steps(shard: _ShardDiff, counts: Counter[str]) -> int:
-    """Write each key unless it has changed since the comparison. Deletions come first, to make room in the quota."""
-    lasting = sorted((each for each in shard.differences if not each.is_temporary), key=_outcome)
-    counts["skipped"] += len(shard.differences) - len(lasting)
-    with progress_bar() as bar:
-        for start in bar.track(range(0, len(lasting), _STEP_KEYS), description="writing"):
-            step = lasting[start : start + _STEP_KEYS]
-            calls = [
-                (each.key, each.new.version if each.new else 0, each.old and each.old.value) for each in step
-            ]
-            outcomes = shard.client.call_many(KeyValue.set_if_version, calls)
-            counts.update(
-                _outcome(each)
-                for each, outcome in zip(step, outcomes, strict=True)
-                if isinstance(outcome, Ok)
-            )
-            for outcome in outcomes:
-                if isinstance(outcome, Mismatch):
-                    counts["conflicts"] += 1
-                elif not isinstance(outcome, Ok):
-                    raise outcome
-    return shard.until
+@contextmanager
+def _naming_shard(number: int, shards: int) -> Iterator[None]:
+    try:
+        yield
+    except MachineError:
+        if shards > 1:
+            click.echo(f"shard {number} has rejected the request", err=True)
+        raise
 
 
 def _change_line(change: Change) -> str:
@@ -257,7 +245,7 @@ def _difference_as_json(each: Difference) -> dict[str, object]:
         "key": each.key,
         "old": _as_json(each.old),
         "new": _as_json(each.new),
-        "temporary": each.is_temporary,
+        "skipped": each.skipped,
     }
 
 

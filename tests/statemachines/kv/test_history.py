@@ -125,7 +125,7 @@ def test_the_past_equals_a_model(seed, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_an_erasure_leaves_no_trace_and_changes_no_other_key(seed):
+def test_an_erasure_leaves_no_value_and_changes_no_other_key(seed):
     random, replica, states = Random(seed), Replica(), {}
     replica.call(KeyValue.keep_history, HistoryLimits())
     for _ in range(20):
@@ -141,18 +141,37 @@ def test_an_erasure_leaves_no_trace_and_changes_no_other_key(seed):
     before = replica.state()
     assert replica.call(KeyValue.erase_history, "a/name") == 20 + seed % 2
     assert list(replica.applier.machine.write(view)) == before
-    assert (b"a/name" if seed % 2 else b"secret") not in b"".join(replica.state())
+    assert b"secret" not in b"".join(replica.state())
     usage = replica.call(KeyValue.store_usage)
     replica.restart()
     assert replica.call(KeyValue.store_usage) == usage
     for version, then in states.items():
-        assert {
-            entry.key for entry in replica.call(KeyValue.list_as_of, "", version).entries
-        } == then.keys() - {"a/name"}
-    with pytest.raises(NotKept):
-        replica.call(KeyValue.changes_since, "", 0)
-    replica.call(KeyValue.roll_back_keys, "a/name", 0)
-    assert ("a/name" in contents(replica)) == (seed % 2 == 0)
+        listed = {entry.key for entry in replica.call(KeyValue.list_as_of, "", version).entries}
+        assert listed == then.keys() - {"a/name"}
+    values = [each.value for each in replica.call(KeyValue.changes_since, "a/name", 0).changes]
+    assert (set(values[:-1]) - {None}, values[-1]) == (set(), None if seed % 2 else b"public")
+    with pytest.raises(NotKept, match="erased"):
+        replica.call(KeyValue.get_as_of, "a/name", 1)
+    assert replica.call(KeyValue.roll_back_keys, "a/name", 1).skipped == 1
+    assert replica.call(KeyValue.roll_back_keys, "a/name", 0).deleted == 1 - seed % 2
+
+
+@pytest.mark.parametrize("is_finished", [True, False])
+def test_steps_keep_their_target_and_respect_later_writes_and_erasures(is_finished):
+    replica, keys = Replica(KeyValue), [f"{number:04}" for number in range(1200)]
+    good = replica.call(KeyValue.put_many, [Put(key, b"old") for key in keys])
+    replica.call(KeyValue.keep_history, HistoryLimits(versions=1200))
+    replica.call(KeyValue.delete_prefix, "")
+    steps = pages(replica, KeyValue.roll_back_page, "", good, good + 1)
+    assert next(steps).written == 500
+    replica.restart()
+    if is_finished:
+        replica.call(KeyValue.erase_history, "0600")
+        replica.call(KeyValue.put, "0601", b"new")
+        assert [(step.written, step.skipped, step.conflicts) for step in steps] == [(498, 1, 1), (200, 0, 0)]
+    else:
+        replica.fire_timers(3600 * 10**6)
+    assert replica.call(KeyValue.store_usage).history.versions <= 1200
 
 
 @cluster_test(machine=KeyValue)
@@ -181,9 +200,10 @@ def test_a_rollback_skips_temporary_keys_and_can_be_undone():
     replica.call(KeyValue.compare_and_set, "ttl", b"", b"permanent")
     replica.call(KeyValue.delete_prefix, "d/")
     result = replica.call(KeyValue.roll_back_keys, "", good)
-    assert (result.written, result.deleted, result.skipped) == (4, 1, 3)
+    assert (result.written, result.deleted, result.skipped) == (3, 1, 4)
     assert {key: stored.value for key, stored in contents(replica).items()} == {
         **{put.key: b"old" for put in puts},
+        "given ttl": b"",
         "new lock": b"",
         "ttl": b"permanent",
     }
@@ -211,7 +231,7 @@ def test_the_records_of_a_snapshot_stay_the_same():
     *_, chunk = store.write(store.capture())
     assert msgspec.msgpack.decode(msgspec.msgpack.decode(chunk)) == [
         ["quota", [16 << 30, True], 202],
-        ["history", {"versions": 5, "age": None, "bytes": 7000}, 0, 9, 0, []],
-        ["write", 1, 9, 2, "a", b"1", None, False],
-        ["write", 2, 9, 2, "a", b"2", [b"", -1], False],
+        ["history", {"versions": 5, "age": None, "bytes": 7000}, 0, 9, [], None],
+        ["write", 1, 9, 2, "a", b"1", None, False, False],
+        ["write", 2, 9, 2, "a", b"2", [b"", 0], False, False],
     ]

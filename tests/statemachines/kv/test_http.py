@@ -276,12 +276,21 @@ async def test_the_past(tmp_path):
         assert "the oldest version is 0" in await (await http.get("/kv/a/1?at=1h+ago")).text()
         assert len((await (await http.get("/kv?at=2")).json())["entries"]) == 1
         assert len((await (await http.get("/kv-diff?since=1")).json())["differences"]) == 2
-        for query in "to=1", "prefix=a/", "prefix=a/&to=yesterday", "prefix=a/&to=1&dry_run":
+        for query in "to=1", "prefix=a/", "prefix=a/&to=tomorrow", "prefix=a/&to=1&dry_run":
             assert (await http.post(f"/kv-rollback?{query}")).status == 400
         async with http.get("/kv-changes?prefix=a/&since=0", headers={"Last-Event-ID": "3"}) as stream:
             result = await (await http.post("/kv-rollback?prefix=a/&to=1")).json()
-            assert result == {"written": 1, "deleted": 1, "skipped": 0, "before": 3}
+            assert result == {
+                "written": 1,
+                "deleted": 1,
+                "skipped": 0,
+                "before": 3,
+                "conflicts": 0,
+                "after": None,
+            }
             data = await anext(line async for line in stream.content if line.startswith(b"data: "))
         assert [change["previous"]["version"] for change in json.loads(data[6:])["changes"]] == [2, 3]
         assert await (await http.delete("/kv-history/a/1")).json() == {"count": 2}
         assert len((await (await http.get("/kv-history/a/1")).json())["changes"]) == 1
+        shown = await (await http.get("/console/state?machine=kv&seconds=0")).text()
+        assert ("erase_history" in shown, "'new'" in shown) == (True, False)

@@ -49,8 +49,15 @@ def test_only_growth_beyond_the_quota_is_rejected(seed):
 def test_ttls_leases_and_counters_count_too():
     replica = Replica(KeyValue)
     replica.call(KeyValue.set_store_quota, 1000)
-    replica.call(KeyValue.grant_lease, 1000)
-    for call in (KeyValue.grant_lease, 1), (KeyValue.put_with_ttl, "a", b"", 1), (KeyValue.increment, "a"):
+    replica.call(KeyValue.put, "a", bytes(700))
+    for call in [
+        (KeyValue.grant_lease, 1),
+        (KeyValue.put_with_ttl, "a", b"", 1),
+        (KeyValue.increment, "b"),
+        (KeyValue.set_ttl, "a", 1),
+        (KeyValue.put_many, [Put("a", b"", 1)]),
+        (KeyValue.erase_history, "b"),
+    ]:
         with pytest.raises(QuotaExceeded):
             replica.call(*call)
 

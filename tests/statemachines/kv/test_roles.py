@@ -61,7 +61,11 @@ def test_a_key_or_prefix_must_lie_within_a_role(allows, key, may_read, may_write
     ]
     writes = [allows(method, key) for method in (KeyValue.delete, KeyValue.delete_prefix, KeyValue.increment)]
     writes += [allows(KeyValue.put, key, b""), allows(KeyValue.put_many, [Put("shop/a", b""), Put(key, b"")])]
-    writes += [allows(KeyValue.erase_history, key), allows(KeyValue.roll_back_keys, key, 1)]
+    writes += [
+        allows(KeyValue.erase_history, key),
+        allows(KeyValue.roll_back_page, key, 1, 2),
+        allows(KeyValue.roll_back_keys, key, 1),
+    ]
     for operation in (Put(key, b""), Delete(key), DeletePrefix(key), Increment(key)):
         writes += [allows(KeyValue.txn, [], [operation]), allows(KeyValue.txn, [], [], [operation])]
     assert (set(reads), set(writes)) == ({may_read}, {may_write})

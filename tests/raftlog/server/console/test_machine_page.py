@@ -284,7 +284,8 @@ async def test_a_change_is_rolled_back_and_erased(console):
         await page.shows("A rollback")
         await act(page, "Roll back", "begin with 'past'")
         await page.shows("None.")
-        assert (stored := await client.call(KeyValue.get, "past")).value == b"good"
+        stored = await client.call(KeyValue.get, "past")
+        assert stored.value == b"good"
     async with opened(console, "kv?key=past") as (page, client, _):
         await act(page, "Erase the history", "cannot be undone")
         await page.shows(f"{stored.version} good Changes since")
