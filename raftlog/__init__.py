@@ -107,7 +107,7 @@ if TYPE_CHECKING:
     )
     from raftlog.machine.applying.faults import LocalFailure
     from raftlog.server.console.page import ConsolePage
-    from raftlog.server.front_end import OwnNode
+    from raftlog.server.front_end import GroupInfo, MemberInfo, OwnNode
     from raftlog.server.http.front_end import FrontEndNode, FrontEndRoute
     from raftlog.server.http.routing import HttpRefused
     from raftlog.sqlite.classifier import SqlStatement
@@ -138,11 +138,13 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "Database": "raftlog.sqlite.database",
             "FrontEndNode": "raftlog.server.http.front_end",
             "FrontEndRoute": "raftlog.server.http.front_end",
+            "GroupInfo": "raftlog.server.front_end",
             "HttpRefused": "raftlog.server.http.routing",
             "Invocation": "raftlog.cli.invocation",
             "Level": "raftlog.client",
             "LocalCluster": "raftlog.admin.local_cluster",
             "LocalFailure": "raftlog.machine.applying.faults",
+            "MemberInfo": "raftlog.server.front_end",
             "NeedsThread": "raftlog.sqlite.errors",
             "NotReplicable": "raftlog.sqlite.errors",
             "Ok": "raftlog.client",
@@ -210,6 +212,7 @@ __all__ = [
     "FrontEndNode",
     "FrontEndRoute",
     "HasQuota",
+    "GroupInfo",
     "HistoryChanged",
     "HttpRefused",
     "IdempotencyKeyReused",
@@ -229,6 +232,7 @@ __all__ = [
     "MachineError",
     "MachineFault",
     "MachineRefused",
+    "MemberInfo",
     "Method",
     "NeedsThread",
     "NotReplicable",

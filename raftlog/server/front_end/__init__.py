@@ -5,7 +5,7 @@
 - `placed_group`: forwards those calls if the replicas are on other nodes.
 """
 
-from raftlog.server.front_end.own_node import OwnNode
+from raftlog.server.front_end.own_node import GroupInfo, MemberInfo, OwnNode
 from raftlog.server.front_end.port import FrontEnd, FrontEndPort
 
-__all__ = ["FrontEnd", "FrontEndPort", "OwnNode"]
+__all__ = ["FrontEnd", "FrontEndPort", "GroupInfo", "MemberInfo", "OwnNode"]

@@ -12,6 +12,7 @@ import msgspec
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.membership import Member
 from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
@@ -36,6 +37,30 @@ CURRENT_PERMIT: ContextVar[Permit | None] = ContextVar("client of a front end", 
 
 _ABSENT_SECONDS = 0.25
 """How long `wait_for_change` waits for a group that does not run here."""
+
+
+class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A member of a group, as `OwnNode.status` reports it."""
+
+    id: NodeId
+    name: str
+    peer_address: str
+    """The `host:port` that other nodes connect to."""
+    client_address: str
+    """The `host:port` that raftlog's own clients connect to, which is not the front end's address."""
+    is_voter: bool
+
+
+class GroupInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """What one node knows about a group at one instant. A node that is cut off may report outdated values."""
+
+    leader: NodeId | None
+    term: Term
+    committed: Index
+    """The highest index that the node knows to be committed."""
+    applied: Index
+    members: tuple[MemberInfo, ...]
+    """The voters and learners, ordered by id."""
 
 
 class OwnNode:
@@ -139,6 +164,41 @@ class OwnNode:
         """Return the ids of the group's members, including learners."""
         node = self._running(group)
         return self._view(group).members if node is None else node.member_ids(self._group)
+
+    def status(self, group: int) -> GroupInfo:
+        """Return the group's leader, progress and members. This sends no request, so it works without a quorum.
+
+        While the state machine is not running, the status has no leader and no members.
+
+        Example:
+            voters = [member.name for member in self.node.status(0).members if member.is_voter]
+        """
+        committed = applied = self.applied(group)
+        known: Sequence[Member] = ()
+        if node := self._running(group):
+            status = node.status(self._group)
+            committed, known = status.committed, status.membership.members
+        elif node := self._forwarding(group):
+            known = node.status(META_GROUP).membership.members  # a remote replica reports only ids
+        ids, voters = self.members(group), self.voters(group)
+        members = tuple(
+            MemberInfo(
+                id=member.id,
+                name=member.name,
+                peer_address=member.peer_address,
+                client_address=member.client_address or member.peer_address,
+                is_voter=member.id in voters,
+            )
+            for member in known
+            if member.id in ids
+        )
+        return GroupInfo(
+            leader=self.leader(group),
+            term=self.term(group),
+            committed=committed,
+            applied=applied,
+            members=members,
+        )
 
     def machines(self) -> dict[str, "OwnNode"]:
         """Return an `OwnNode` for each state machine or shard, by name, for work across state machines."""
@@ -311,11 +371,14 @@ class OwnNode:
             return self._query_later(method, body, is_local=local is not None)
         command = Command(0, 0, 0, MACHINE, version_of(method), body)
         if local and not self._placed.pending_commands:
-            result = dispatcher.submit(self._group, command)
-            result.add_done_callback(lambda _: self._record_write(node.forwarded_index(self._group)))
-        else:
-            result = self._placed.submit(command, self._record_write)
-        return _decode_answer(method, result)
+            return self._finish_write(method, node, dispatcher.submit(self._group, command))
+        return _decode_answer(method, self._placed.submit(command, self._record_write))
+
+    async def _finish_write(self, method: Method[..., P, R], node: Node, pending: Awaitable[Result]) -> R:
+        result = await pending
+        # Not in a done callback: a caller that awaits a finished future continues before the callbacks run.
+        self._record_write(node.forwarded_index(self._group))
+        return decode_result(method, result)
 
     def _record_write(self, index: Index) -> None:
         """Make local queries wait for `index`. A follower has a command's result before it has applied the command."""

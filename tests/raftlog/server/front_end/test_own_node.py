@@ -1,14 +1,27 @@
 """A front end's calls on a simulated cluster."""
 
+import asyncio
+
 import pytest
 
-from raftlog import CallFailed
+from raftlog import CallFailed, MemberInfo
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.result import Kind
 from raftlog.node.limits import NodeLimits
-from tests.raftlog.server.services.test_gateway import own_node_at
-from tests.support.cluster import additions, cluster_test, node_of, submit, wait_for_equal_counters
+from statemachines.counter import Counter
+from tests.raftlog.server.services.test_gateway import outsider, own_node_at
+from tests.support.cluster import (
+    additions,
+    cluster_test,
+    follower_of,
+    leader_of,
+    node_of,
+    submit,
+    wait_for_equal_counters,
+)
+from tests.support.placement import add_placed, group_leader, hosts_of
+from tests.support.polling import until
 from tests.support.tally import Tally
 
 
@@ -30,3 +43,52 @@ async def test_a_command_that_fits_no_message_fails_alone(world):
         results = await submit(node_of(host), [*additions(), too_large, *additions()]).wait()
         assert [result.kind for result in results] == [Kind.OK, Kind.FAILED, Kind.OK]
     await wait_for_equal_counters(world, 6)
+
+
+@cluster_test()
+async def test_a_query_reflects_a_command_whose_result_arrived_just_before_it_was_awaited(world):
+    node = own_node_at(world, follower_of(world), META_GROUP)
+    dispatcher = node._context.dispatcher
+    real_submit, held = dispatcher.submit, []
+
+    def hold_result(*arguments):
+        held[:] = real_submit(*arguments), asyncio.Future()
+        return held[1]
+
+    dispatcher.submit = hold_result
+    for total in range(1, 21):
+        write = node.call(0, Tally.add, "x", 1)
+        held[1].set_result(await held[0])
+        assert await write == await node.call(0, Tally.read, "x") == total
+
+
+@cluster_test()
+async def test_the_status_needs_no_quorum(world):
+    follower = follower_of(world)
+    node = own_node_at(world, follower, META_GROUP)
+    await node.call(0, Tally.add, "x", 1)
+    await node.catch_up(0)
+    status, leaders = node.status(0), leader_of(world).node.status()
+    assert (status.leader, status.term) == (leaders.node, leaders.term)
+    assert status.committed == status.applied == leaders.committed
+    assert status.members == tuple(
+        MemberInfo(id=n, name=f"h{n}", peer_address=f"h{n}:2", client_address=f"h{n}:2", is_voter=True)
+        for n in (1, 2, 3)
+    )
+    for host in world.hosts:
+        if host is not follower:
+            await host.crash()
+    await until(lambda: node.status(0).leader is None)
+    assert node.status(0).members == status.members
+    await follower.stop()
+    assert node.status(0).members == ()
+
+
+@cluster_test(nodes=4)
+async def test_a_node_without_a_replica_reports_the_holders(world):
+    [group] = await add_placed(world, "visits", Counter)
+    node = own_node_at(world, await outsider(world, group), group)
+    await node.catch_up(0)
+    status = node.status(0)
+    assert status.leader == group_leader(world, group).id
+    assert [member.name for member in status.members] == sorted(host.name for host in hosts_of(world, group))
