@@ -1,4 +1,4 @@
-"""Checks that the committed protobuf code matches what the pinned generators produce from proto/."""
+"""Checks that the committed protobuf code matches what the pinned generators produce from the .proto files."""
 
 import argparse
 import importlib.metadata
@@ -14,6 +14,9 @@ from typing import TypeAlias
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PROTO = "proto"
+EXAMPLE = "examples/etcd"
+"""A project of its own, which keeps its .proto file and the generated code in the package `EXAMPLE_PACKAGE`."""
+EXAMPLE_PACKAGE = f"{EXAMPLE}/raft_etcd"
 GENERATED = ("*_pb2.py", "*_pb2.pyi")
 RUNTIME_IN_CODE = re.compile(r"^# Protobuf Python Version: (\S+)$", re.MULTILINE)
 
@@ -21,17 +24,23 @@ Files: TypeAlias = Mapping[pathlib.PurePosixPath, bytes]
 
 
 def generate(root: pathlib.Path) -> Files:
-    """Compile every file under `root`/proto, and return the generated files by path relative to `root`.
+    """Compile the .proto files of raftlog and the example, and return the output by path relative to `root`.
 
     Raises:
         SystemExit: protoc rejects a .proto file; the message contains protoc's output.
     """
-    sources = sorted((root / PROTO).rglob("*.proto"))
+    example = compile_folder(root, EXAMPLE_PACKAGE, EXAMPLE)
+    return {**compile_folder(root, PROTO, PROTO), **{EXAMPLE / path: text for path, text in example.items()}}
+
+
+def compile_folder(root: pathlib.Path, source_folder: str, proto_path: str) -> Files:
+    """Compile the files under `source_folder`, and return the generated files by path relative to `proto_path`."""
+    sources = sorted((root / source_folder).rglob("*.proto"))
     if not sources:
         return {}
     scripts = pathlib.Path(sysconfig.get_path("scripts"))
     with tempfile.TemporaryDirectory(prefix="raftlog-pb-") as folder:
-        command = [sys.executable, "-m", "grpc_tools.protoc", f"--proto_path={PROTO}"]
+        command = [sys.executable, "-m", "grpc_tools.protoc", f"--proto_path={proto_path}"]
         command += [
             f"--plugin={scripts / 'protoc-gen-mypy'}",
             f"--python_out={folder}",
@@ -40,7 +49,7 @@ def generate(root: pathlib.Path) -> Files:
         command += [source.relative_to(root).as_posix() for source in sources]
         done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
         if done.returncode:
-            sys.exit(f"protoc refuses {PROTO}/:\n{done.stderr.strip()}")
+            sys.exit(f"protoc refuses {source_folder}/:\n{done.stderr.strip()}")
         return read(pathlib.Path(folder))
 
 
@@ -51,9 +60,9 @@ def read(folder: pathlib.Path) -> Files:
 
 
 def committed(root: pathlib.Path) -> Files:
-    """Return the generated files that are in the package now."""
-    package = root / "raftlog" / "pb"
-    return {pathlib.PurePosixPath("raftlog/pb") / path: text for path, text in read(package).items()}
+    """Return the generated files that are in the packages now."""
+    packages = ("raftlog/pb", EXAMPLE_PACKAGE)
+    return {package / path: text for package in packages for path, text in read(root / package).items()}
 
 
 def differences(wanted: Files, found: Files) -> list[str]:
