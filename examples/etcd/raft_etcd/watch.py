@@ -35,7 +35,8 @@ class Watch:
                 and covers(request, new.key)
                 and kind not in request.excluded
             ):
-                previous = old.message() if request.prev_kv and old.exists else None
+                # A new key has no previous version, even if the same revision deleted a key of that name.
+                previous = old.message() if request.prev_kv and old.exists and new.version != 1 else None
                 events.append(pb.Event(type=kind, kv=new.message(), prev_kv=previous))
         return events
 

@@ -52,6 +52,15 @@ async def test_a_watch_from_the_compaction_gets_its_deletion(world):
 
 
 @cluster_test(machine=Etcd)
+async def test_a_key_that_one_revision_deletes_and_creates_has_no_previous_version(world):
+    await call(etcd := follower(world), "put", key=b"a")
+    await call(etcd, "txn", success=[{"delete_range": ALL}, {"put": {"key": b"a"}}])
+    async with watching(etcd) as stream:
+        await stream.create(key=b"a", start_revision=3, prev_kv=True)
+        assert [event.HasField("prev_kv") for event in (await stream.receive()).events] == [True, False]
+
+
+@cluster_test(machine=Etcd)
 async def test_a_slow_client_gets_every_event_before_the_progress(world):
     """https://github.com/xline-kv/Xline/issues/677"""
     async with watching(etcd := follower(world)) as stream:
