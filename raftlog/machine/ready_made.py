@@ -35,10 +35,9 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
     },
     "statemachines.kv.http": {
         (0, 3): "DELETE:/kv DELETE:/kv/{key} GET:/kv GET:/kv-watch GET:/kv/{key} PUT:/kv/{key}",
-        (
-            0,
-            4,
-        ): "DELETE:/kv-history/{key} GET:/kv-changes GET:/kv-diff GET:/kv-history/{key} POST:/kv-rollback",
+        (0, 4): """
+            DELETE:/kv-history/{key} GET:/kv-changes GET:/kv-diff GET:/kv-history/{key} POST:/kv-rollback
+        """,
     },
     "statemachines.lists": {ORIGINAL: "length read txn"},
     "statemachines.lock": {

@@ -785,9 +785,8 @@ class Replica:
     @property
     def quota(self) -> QuotaUsage | None:
         """The state machine's use of its quota, if it has one."""
-        report = getattr(
-            self.applier.machine, "report_quota_usage", None
-        )  # `isinstance` with a protocol is slow
+        # `isinstance` with the protocol `HasQuota` is slow.
+        report = getattr(self.applier.machine, "report_quota_usage", None)
         with suppress(Exception):  # a bug in a user's class must not stop the node
             if report is not None and isinstance(usage := report(), QuotaUsage):
                 return usage
