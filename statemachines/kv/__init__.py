@@ -287,24 +287,27 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             _check_key(key)
         # Inlined from `_write`: the call would cost every node time on every put.
         items = self._items
-        old, was_temporary = items.get(key), False
-        growth = len(value) + (KEY_OVERHEAD + len(key) if old is None else -len(old.value))
-        if growth > 0:
-            self.__require_room(context, growth)
-        if old is None:
+        was_temporary = False
+        if (old := items.get(key)) is None:
+            self.__require_room(context, growth := KEY_OVERHEAD + len(key) + len(value))
             if self.__backlog is not None:
                 self.__reclaim(context, key)
             self._keys.add(key)
-        elif self._expiring or self.__lease_of:
-            was_temporary = self.__is_temporary(key)
-            self._cancel_expiry(context, key)
+            self.__bytes += growth
+        else:
+            if growth := len(value) - len(old.value):
+                if growth > 0:
+                    self.__require_room(context, growth)
+                self.__bytes += growth
+            if self._expiring or self.__lease_of:
+                was_temporary = self.__is_temporary(key)
+                self._cancel_expiry(context, key)
         self._version = version = self._version + 1
         items[key] = Versioned(value, version)
-        self.__bytes += growth
-        if self.__history is not None:
-            self.__record(
-                context, Write(version, context.log_time, context.left_out, key, value, old, was_temporary)
-            )
+        if self.__history is not None and self.__history.add(
+            Write(version, context.log_time, context.left_out, key, value, old, was_temporary)
+        ):
+            self.__check_history(context, self.__history)
         context.emit(Changed(key, value, version), key)
         return version
 
@@ -1012,23 +1015,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def __record_change(self, context: Context, key: str, value: bytes | None, old: Versioned | None) -> None:
         was_temporary = self.__is_temporary(key) if self.__was_temporary is None else self.__was_temporary
-        self.__record(
-            context,
-            Write(
-                self._version,
-                context.log_time,
-                context.left_out,
-                key,
-                value,
-                old,
-                old is not None and was_temporary,
-            ),
+        write = Write(
+            self._version, context.log_time, context.left_out, key, value, old, bool(old) and was_temporary
         )
+        if self.__history is not None and self.__history.add(write):
+            self.__check_history(context, self.__history)
 
-    def __record(self, context: Context, write: Write) -> None:
-        history = self.__history
-        assert history is not None, "only a store with a history records changes"
-        history.add(write)
+    def __check_history(self, context: Context, history: History) -> None:
         if history.versions == 1 or not history.trim(self._reclaimed_per_command):
             self.__trim_history(context)  # sets the timer
 

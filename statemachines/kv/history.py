@@ -16,13 +16,15 @@ VERSION_OVERHEAD = 300
 """The bytes that a kept version counts in addition to its key and value."""
 _LONG_CHAIN = 256
 """The length from which a chain becomes a deque, which needs more memory than a list but drops its head at once."""
+_MAX_EARLY_DROPS = 100
+"""At a limit, up to a thousandth more changes go than necessary, because dropping them together is faster."""
 _EXTENSION_MICROS = 3600 * 1_000_000
 _KEYS_IN_RECORD = 8
 """Few enough that a snapshot's chunk stays small with values of 1 MiB."""
 version_of = attrgetter("version")
 
 
-class Write(msgspec.Struct, frozen=True, array_like=True, tag="write", gc=False):
+class Write(msgspec.Struct, array_like=True, tag="write", gc=False):
     """A change of one key. An erased `previous` is empty, and has a negated version."""
 
     version: int
@@ -111,7 +113,8 @@ class History:
     Invariants:
 
     - From `start` on, `log` has every change after `bounds.oldest`, ordered by version and key.
-    - `chains` has the writes of `log` by key, and `bulks` has its other items. Snapshots share the items.
+    - `chains` has the writes of `log` by key, and `bulks` has its other items. Snapshots share the items, so
+      no item is changed in place.
     - `removed` has exactly the keys whose chain ends with a deletion.
     """
 
@@ -129,7 +132,8 @@ class History:
 
     __hash__ = None  # type: ignore[assignment]
 
-    def add(self, write: Write) -> None:
+    def add(self, write: Write) -> bool:
+        """Record a write, and return whether it is the only one, or exceeds a limit."""
         key, previous = write.key, write.previous
         if (chain := self.chains.get(key)) is None:
             self.chains[key] = [write]
@@ -140,8 +144,10 @@ class History:
         if write.value is None:
             self.removed.add(key)
         self.log.append(write)
-        self.versions += 1
-        self.bytes += _size(key, previous)
+        self.versions = versions = self.versions + 1
+        self.bytes += VERSION_OVERHEAD + len(key) + (0 if previous is None else len(previous.value))
+        limits = self.bounds.limits
+        return versions > limits.versions or self.bytes > limits.bytes or versions == 1
 
     def add_bulk(self, bulk: BulkDeletion) -> None:
         """Record a bulk deletion, or a further part of it from a snapshot."""
@@ -168,35 +174,48 @@ class History:
         if now is not None and bounds.extension is not None and bounds.extension.until <= now:
             bounds.extension = None
         limits = bounds.extension or bounds.limits
-        while (
-            self.versions > limits.versions
-            or self.bytes > limits.bytes
-            or (now is not None and (expiry := self.next_expiry) is not None and expiry <= now)
-        ):
+        while True:
+            if self.versions > limits.versions or self.bytes > limits.bytes:
+                count = 1 + min(self.versions // 1000, _MAX_EARLY_DROPS)
+            elif now is not None and (expiry := self.next_expiry) is not None and expiry <= now:
+                count = 1
+            else:
+                return True
             if self.versions <= floor:
                 return False
-            oldest, log[self.start] = log[self.start], _DROPPED
-            self.start += 1
+            count = self._drop(log[self.start : self.start + count])
+            last = log[self.start + count - 1]
+            bounds.oldest, bounds.oldest_time = last.version, last.time
+            log[self.start : self.start + count] = [_DROPPED] * count
+            self.start += count
             if 2 * self.start > len(log):
                 del log[: self.start]
                 self.start = 0
-            bounds.oldest, bounds.oldest_time = oldest.version, oldest.time
-            if isinstance(oldest, BulkDeletion):
-                del self.bulks[0]
-                self.versions -= len(oldest.keys)
-                self.bytes -= oldest.size
-                continue
-            self.versions -= 1
-            self.bytes -= _size(oldest.key, oldest.previous)
-            chain = self.chains[oldest.key]
+
+    def _drop(self, oldest: list[Write | BulkDeletion]) -> int:
+        """Forget the first item if it is a bulk deletion, or else the leading writes. Return the number of items."""
+        if isinstance(oldest[0], BulkDeletion):
+            self.versions -= len(oldest[0].keys)
+            self.bytes -= self.bulks.pop(0).size
+            return 1
+        chains, count, size = self.chains, 0, 0
+        for write in oldest:
+            if type(write) is not Write:
+                break
+            key, previous = write.key, write.previous
+            count += 1
+            size += len(key) + (0 if previous is None else len(previous.value))
+            chain = chains[key]
             del chain[0]
             if not chain:
-                del self.chains[oldest.key]
-                if oldest.value is None:
-                    self.removed.remove(oldest.key)
+                del chains[key]
+                if write.value is None:
+                    self.removed.remove(key)
             elif len(chain) > _LONG_CHAIN and isinstance(chain, list):
-                self.chains[oldest.key] = deque(chain)
-        return True
+                chains[key] = deque(chain)
+        self.versions -= count
+        self.bytes -= size + VERSION_OVERHEAD * count
+        return count
 
     def extend_limits(self, now: int, store_bytes: int) -> None:
         """Make room for undoing every kept change, for the next hour."""
@@ -250,16 +269,18 @@ class History:
             record.previous[:] = map(self._whole, record.keys, record.previous)
             self.add_bulk(record)
             return
-        current = items.get(record.key)
-        value = current.value if current is not None and current.value == record.value else record.value
-        self.add(
-            replace(
-                record, value=value, previous=record.previous and self._whole(record.key, record.previous)
-            )
-        )
+        if (
+            (current := items.get(record.key)) is not None
+            and current.version == record.version
+            and current.value == record.value
+        ):
+            record.value = current.value
+        if record.previous is not None:
+            record.previous = self._whole(record.key, record.previous)
+        self.add(record)
 
     def _whole(self, key: str, previous: Versioned) -> Versioned:
-        if previous != _AS_LAST_WRITTEN:
+        if previous.version != _AS_LAST_WRITTEN.version:
             return previous
         last = self.chains[key][-1]
         assert last.value is not None, "a snapshot refers only to values that it has"
@@ -286,11 +307,7 @@ def snapshot_records(view: HistoryView) -> Iterator[HistoryRecord]:
             yield replace(item, previous=item.previous and shortened(item.key, item.previous))
             last_writes[item.key] = item
             continue
-        for start in range(0, len(item.keys) or 1, _KEYS_IN_RECORD):
+        for start in range(0, len(item.keys), _KEYS_IN_RECORD):
             part = item.part(start, start + _KEYS_IN_RECORD)
             part.previous[:] = map(shortened, part.keys, part.previous)
             yield part
-
-
-def _size(key: str, previous: Versioned | None) -> int:
-    return VERSION_OVERHEAD + len(key) + (0 if previous is None else len(previous.value))

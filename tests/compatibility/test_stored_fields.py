@@ -28,7 +28,7 @@ STORED = """
     raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries
     raftlog.storage.events.format:EventFileHead raftlog.storage.snapshots.manifest:Manifest
-    statemachines.kv:_LeaseRecord statemachines.kv:_BacklogRecord statemachines.lock:Lock
+    statemachines.kv.snapshot:Record statemachines.lock:Lock
     statemachines.lock:EndedSession statemachines.lock:Resource statemachines.queue:Item statemachines.queue:Claim
     statemachines.topics.snapshot:Head
 """

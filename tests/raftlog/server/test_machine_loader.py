@@ -92,7 +92,7 @@ def test_every_bundled_machine_is_documented_and_loads() -> None:
     others = {"__init__", "cli_arguments", "console"}
     shipped = Path(statemachines.__path__[0])
     modules = {path.stem for path in shipped.glob("*.py") if not path.stem.startswith("kv_")} - others
-    modules |= {path.parent.name for path in shipped.glob("*/machine.py")}
+    modules |= {path.parent.name for path in shipped.glob("*/machine.py")} | {"kv"}
     assert {spec.split(":")[0].removeprefix("statemachines.") for spec in listed} == modules
 
 

@@ -57,7 +57,9 @@ class EmittingNode:
         return ("h1:1", "h2:1")
 
     def replica(self, group: GroupId) -> SimpleNamespace:
-        return SimpleNamespace(applier=SimpleNamespace(class_versions=SimpleNamespace(emits=())))
+        return SimpleNamespace(
+            applier=SimpleNamespace(machine=None, class_versions=SimpleNamespace(emits=()))
+        )
 
     def events(self, group: GroupId) -> EventStream | None:
         return self.emitted
