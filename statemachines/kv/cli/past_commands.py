@@ -145,7 +145,7 @@ def rollback(
 def erase(raftlog: Invocation, key: str) -> None:
     """Erase the earlier values of KEY. Its current value stays, unless you delete the key first.
 
-    Reads and watches no longer return the values. For disks and backups, see `raftlog docs kv-history#erase-a-keys-past`.
+    No read or watch returns the values any more. For disks, see `raftlog docs kv-history#erase-a-keys-past`.
     """
     with raftlog.connect(KeyValue) as client:
         count = client.call(KeyValue.erase_history, key)
