@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -62,6 +63,7 @@ class QueryWatch:
     def end(self) -> None:
         with self._lock:
             self._has_ended = True
+        self._max_bytes = lambda: sys.maxsize  # a poll in progress must not keep the database alive
         _poller.remove(self)
 
     def error(self) -> BaseException | None:

@@ -134,7 +134,7 @@ class NotKept(MachineError):
     def __str__(self) -> str:
         time = datetime.fromtimestamp(-(-self.oldest_time // 1_000_000), UTC)
         return (
-            f"{_CAUSES[self.cause]}: the oldest version is {self.oldest}, from "
+            f"{_CAUSES.get(self.cause, self.cause)}: the oldest version is {self.oldest}, from "
             f"{time:%Y-%m-%d %H:%M:%S} UTC, and the newest is {self.newest}"
         )
 
