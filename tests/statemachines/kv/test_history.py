@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from raftlog import Context, Position
+from raftlog.machine.applying.fingerprint import sources
 from statemachines import kv
 from statemachines.kv import HistoryLimits, KeyValue, NoHistory, NotKept, Put, past
 from statemachines.kv.watch import Watch
@@ -235,3 +236,9 @@ def test_the_records_of_a_snapshot_stay_the_same():
         ["write", 1, 9, 2, "a", b"1", None, False, False],
         ["write", 2, 9, 2, "a", b"2", [b"", 0], False, False],
     ]
+
+
+def test_the_fingerprint_covers_the_history_but_no_imported_client_code():
+    names = {module.__name__ for module, _ in sources(KeyValue)}
+    assert past.__name__ in names
+    assert Watch.__module__ not in names
