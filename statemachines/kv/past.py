@@ -60,7 +60,13 @@ class PastReader:
         if (time := (at - _EPOCH) // timedelta(microseconds=1)) < bounds.oldest_time:
             raise self._not_kept("old")
         end = bisect_right(history.log, time, history.start, key=attrgetter("time"))
-        return history.log[end - 1].version if end > history.start else bounds.oldest
+        last = history.log[end - 1] if end > history.start else None
+        version, since = (bounds.oldest, bounds.oldest_time) if last is None else (last.version, last.time)
+        # Changes between a backup's last change and its restore are unknown. A gap ends at the restore's log time.
+        following = history.log[end].version if end < len(history.log) else self.version + 1
+        if any(version <= low < following and since < time < high for low, high in bounds.gaps):
+            raise self._not_kept("lost")
+        return version
 
     def get(self, key: str, version: int) -> Versioned | None:
         stored, _ = self._find(key, version)

@@ -116,7 +116,7 @@ NotKeptCause: TypeAlias = Literal["old", "future", "lost", "erased"]
 _CAUSES = {
     "old": "that version or time is too old",
     "future": "that version does not exist yet (write @ before a Unix time)",
-    "lost": "that version was lost when the store was restored",
+    "lost": "that version or time was lost when the store was restored",
     "erased": "the key's value at that version or time was erased",
 }
 

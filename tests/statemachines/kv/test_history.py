@@ -220,7 +220,8 @@ def test_the_versions_of_a_lost_history_are_not_kept():
     store.put(Context(), "a", b"backed up")
     store.begin_history(Context(log_time=1000))
     assert store.get_as_of("a", 1) == store.get_as_of("a", 1000) == kv.Versioned(b"backed up", 1)
-    for version in 2, 999, 1001:
+    assert store.get_as_of("a", date_of(0)) == store.get_as_of("a", date_of(1000)) == store.get("a")
+    for version in 2, 999, 1001, date_of(1), date_of(999):
         with pytest.raises(NotKept):
             store.changes_since("", version)
 
