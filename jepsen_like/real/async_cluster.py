@@ -91,7 +91,7 @@ class AsyncRaftCluster(_AsyncEndpoints, ClusterFaults[AsyncFault]):
     def __init__(self, blocking: RaftCluster) -> None:
         super().__init__(blocking)
         self.blocking = blocking
-        """The same cluster with blocking methods."""
+        """The `RaftCluster` that this object wraps, for code outside the event loop."""
         self.names = blocking.names
         self.timeline: Timeline = blocking.timeline
 

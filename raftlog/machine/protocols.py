@@ -151,7 +151,7 @@ class QuotaUsage:
     is_default: bool
     """Whether no operator has chosen the limit, so that a node with little memory may lower it."""
     remedy: str
-    """What an operator can do, for the node's warning."""
+    """The advice that ends the node's warning, such as how to raise the limit."""
 
 
 @runtime_checkable

@@ -52,8 +52,13 @@ class InitialScan:
         """The number of each shard by its history, if the pages are merged from several shards."""
         self._latest: Position | None = None
 
-    def add(self, page: Page | Listing, position: Position) -> list[Changed]:
-        """Record the next page, which reflects all events before `position`, and return its items as changes."""
+    def add(self, page: Page, position: Position) -> list[Changed]:
+        """Record the next page like `record`, and return its items as changes."""
+        self.record(page, position)
+        return list(as_changes(page.items))
+
+    def record(self, page: Page | Listing, position: Position) -> None:
+        """Record the next page, which reflects all events before `position`."""
         self.start = self.start or position
         self._positions.append(position)
         self._shard_of = self._shard_of or {part.history: shard for shard, part in enumerate(position.shards)}
@@ -63,7 +68,6 @@ class InitialScan:
         self.after, self.whole = page.after, page.after is None
         if page.after is not None:
             self._ends.append(page.after)
-        return list(as_changes(page.items if isinstance(page, Page) else page.entries))
 
     def shows(self, key: str, at: Position) -> bool:
         """Return whether the initial scan already includes the change to `key` at position `at`."""
@@ -142,7 +146,7 @@ class Follower:
             page, position = await read(KeyValue.scan, self._prefix, after=after, limit=self._page_keys)
         if (first := self._scan.start) is not None and first.history != position.history:
             raise HistoryChanged(first, Position(1).in_history(position.history))
-        self._scan.add(page, position)
+        self._scan.record(page, position)
         return page.items if isinstance(page, Page) else page.entries
 
     async def next_step(self) -> Step:

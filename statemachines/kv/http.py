@@ -28,7 +28,6 @@ from raftlog import (
 from statemachines.kv import (
     MAX_OPERATIONS,
     MAX_TTL,
-    Change,
     Changed,
     ChangePage,
     Delete,
@@ -311,22 +310,20 @@ async def watch_since(node: FrontEndNode, request: web.Request) -> web.StreamRes
     The stream ends if it falls behind the store's history. Resuming then fails with `NotKept`.
     """
     prefix, last = request.query.get("prefix", ""), request.headers.get("Last-Event-ID")
-    since: int | datetime | Change
     if not last:
-        since = _moment(request, "since")
+        start, after = _moment(request, "since"), None
     elif found := _CHANGE_ID.fullmatch(last):
-        since = int(found[1]) if found[2] is None else Change(unquote(found[2]), None, int(found[1]), 0, None)
+        start, after = int(found[1]), None if found[2] is None else unquote(found[2])
     else:
         raise HttpRefused(400, f"Last-Event-ID is {last!r}, which is no id of this stream")
     # This call checks the caller's roles and the start, while the response can still be an error.
-    start, after = (since.version, since.key) if isinstance(since, Change) else (since, None)
     await node.options(level=Level.LINEARIZABLE).call(
         KeyValue.changes_since, prefix, start, after=after, limit=1
     )
 
     async def events() -> AsyncGenerator[tuple[str, object, str], None]:
         with suppress(NoHistory, NotKept, Compacted):
-            async with aclosing(change_pages(node.client, prefix, since)) as pages:
+            async with aclosing(change_pages(node.client, prefix, start, after)) as pages:
                 async for page in pages:
                     id = str(page.version) if page.after is None else f"{page.version}:{quote(page.after)}"
                     yield "changes" if page.changes else "", page, id

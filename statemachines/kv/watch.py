@@ -177,14 +177,15 @@ async def watch_since(client: Client, prefix: str, since: int | datetime | Chang
         async for change in watch_since(client, "user/", listing.version):
             print(change.key, change.previous, change.value)
     """
-    async with aclosing(change_pages(client, prefix, since)) as pages:
+    start, after = (since.version, since.key) if isinstance(since, Change) else (since, None)
+    async with aclosing(change_pages(client, prefix, start, after)) as pages:
         async for page in pages:
             for change in page.changes:
                 yield change
 
 
 async def change_pages(
-    client: Client, prefix: str, since: int | datetime | Change
+    client: Client, prefix: str, start: int | datetime, after: str | None
 ) -> AsyncGenerator[ChangePage, None]:
     """Yield the changes of `watch_since` in pages, and an empty page every few seconds while no key changes."""
     read = client.at(Level.LINEARIZABLE).call_with_position
@@ -198,7 +199,6 @@ async def change_pages(
                     raise
             await asyncio.sleep(_RETRY_SECONDS)
 
-    start, after = (since.version, since.key) if isinstance(since, Change) else (since, None)
     page, position = await read(KeyValue.changes_since, prefix, start, after=after)
     follower = None
     try:

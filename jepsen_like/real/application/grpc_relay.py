@@ -26,7 +26,7 @@ _LIMITS = TransportLimits()
 
 
 class _Filter(NamedTuple):
-    """What becomes of the messages of one call."""
+    """The functions that rewrite or drop the messages of one gRPC call."""
 
     to_node: Callable[[bytes], Sequence[bytes]] = lambda message: [message]
     to_client: Callable[[bytes], bytes] = lambda message: message

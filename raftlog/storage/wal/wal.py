@@ -450,7 +450,7 @@ class Wal:
         return max(beginnings, default=self._first)
 
     def forget_spare_segment(self) -> bool:
-        """For tests: be `full` until the next allocation succeeds. Return False if the log is busy."""
+        """For tests: mark the log as full until it allocates a segment. Return False if the log is busy."""
         return not self._writer.busy and self._next_segment.forget(DiskFull("No space left on device"))
 
     async def make_room(self) -> bool:
