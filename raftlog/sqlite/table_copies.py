@@ -48,7 +48,7 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
     """Return a copy of `table`, or None if there is no copy or no row of another table refers to `table`.
 
     A copy was filled from the original and is no ordinary child table, or it has a temporary name, or it is younger
-    and has the original's keys or rows. `filled` has the tables that were filled from `table`. Both are in lower
+    and has the original's keys or values. `filled` has the tables that were filled from `table`. Both are in lower
     case. The tables in `ignored` are never copies.
     """
     listing = "select name from sqlite_schema where type = 'table' and rootpage order by rowid"
@@ -98,7 +98,7 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
             is_copy = (is_suspect and _has_same_keys(run, referenced, original, name)) or has_same_rows(
                 by_key=_has_same_shape(run, original, name)
             )
-        if is_copy:
+        if is_copy or (name not in children and not is_filled and _has_same_column(run, original, name)):
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
 
@@ -156,6 +156,30 @@ def _has_same_keys(run: Run, referenced: Sequence[str], original: str, copy: str
         return False
     as_child = _ForeignKey(copy, key, list(referenced))
     return not _any_child(run, as_child, f"not {_has_parent(as_child, original)}")
+
+
+def _has_same_column(run: Run, original: str, copy: str) -> bool:
+    """Return whether two tables have as many rows, and the same varying texts in a column, whatever their keys.
+
+    A table that a trigger mentions is a history, and no copy.
+    """
+
+    def samples(table: str) -> Iterator[tuple[object, ...]]:
+        for column in map(quoted, _columns(run, table)):
+            # Unrelated tables that were filled together agree in their dates.
+            texts = run(
+                f"select cast(lower(substr({column}, 1, {_SAMPLE_BYTES})) as blob) from {quoted(table)} "
+                f"where typeof({column}) = 'text' and {column} not like '____-__-__%' order by 1 limit {_SAMPLE_ROWS}"
+            ).fetchall()
+            if 2 * len(set(texts)) > len(texts):
+                yield tuple(texts)
+
+    fills_by_trigger = "select 1 from sqlite_schema where type = 'trigger' and instr(lower(sql), lower({}))"
+    if not _primary_key(run, copy) or _count(run, original) != _count(run, copy):
+        return False
+    if run(fills_by_trigger.format(quoted(copy, "'"))).fetchall():
+        return False
+    return not set(samples(original)).isdisjoint(samples(copy))
 
 
 def _is_trivial(run: Run, table: str) -> bool:

@@ -84,6 +84,7 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
         "create table backup as select id, name as label from person",
         "create table stash as select id, upper(name) as label from main.[Person]",
         CHANGED,
+        "create table humans (uid text primary key, label); insert into humans values ('x', 'Ben'), ('y', 'Ann')",
         (
             "alter table person add age; create table stash (id integer primary key, name, age);"
             "insert into stash values (1, 'x', 5), (2, 'y', 6)"
