@@ -89,6 +89,8 @@ class LeaderView:
         """Called on the event loop, while nothing runs, after commands were queued or answered, or a caller left."""
         self.admission_of: Callable[[bytes], CommandAdmission | None] | None = None
         """Returns what a new command must wait for, if anything. Needs `on_change`. May run while a command runs."""
+        self.dry_run_of: Callable[[bytes], bytes | None] | None = None
+        """Returns a query to run before a new command, if any. Text in the body of its result rejects the command."""
         self.expects_commands: Callable[[], bool] = lambda: False
         """Returns whether more commands are about to arrive, so that the queued commands should wait for them."""
 

@@ -9,13 +9,15 @@ from raftlog.sqlite.query_watch import QueryWatch
 class Trial:
     """A handle for a dry run: statements whose changes will be rolled back."""
 
-    __slots__ = ("foreign_keys", "id_columns")
+    __slots__ = ("foreign_keys", "id_columns", "is_long")
 
     def __init__(self, *, foreign_keys: bool, id_columns: set[str]) -> None:
         self.foreign_keys = foreign_keys
         """Whether foreign keys are enforced during the dry run."""
         self.id_columns = id_columns
         """`StatementRules.id_columns` before the dry run, to restore after a schema change."""
+        self.is_long = False
+        """Whether the dry run may take as long as a command."""
 
 
 class Activity:

@@ -460,9 +460,9 @@ class Database:
     def is_running_long_trial(self) -> bool:
         """Whether a statement of a dry run with raised limits is running. Thread-safe."""
         return (
-            self._activity.trial is not None
+            (trial := self._activity.trial) is not None
             and self._activity.in_command
-            and self._connection.limits.step_factor > 1
+            and (trial.is_long or self._connection.limits.step_factor > 1)
         )
 
     # -- settings and scripts

@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from functools import partial
-from typing import ClassVar, cast
+from typing import Any, ClassVar, cast
 
 import msgspec
 import xxhash
@@ -39,6 +39,7 @@ from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 from statemachines.sql.write_admission import Commit, decode_call
+from statemachines.sql.write_check import QUERY_PREFIX, dry_run_of, why_too_large
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000
 _PARTS_TABLE = """
@@ -340,6 +341,7 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
+        view.dry_run_of = dry_run_of
         # The first transaction must know of the commands that are queued before it.
         if self._database is not None:
             self._database.kept = OpenTransactions(self._database, view)
@@ -393,6 +395,8 @@ class Sql(LinkedTables):
 
     def query(self, query: bytes) -> Result:
         """Run a query. Transaction queries skip the read-only wrapper, because their dry runs may write."""
+        if query.startswith(QUERY_PREFIX):
+            return Result(Kind.OK, self._why_too_large(query.removeprefix(QUERY_PREFIX)).encode())
         try:
             name = _decode_call_name(query).name
         except (ValueError, RecursionError):
@@ -402,6 +406,25 @@ class Sql(LinkedTables):
         if name == "file":  # only the main connection can capture the database
             self.db.end_trial()
         return super().query(query)
+
+    def _why_too_large(self, command: bytes) -> str:
+        """Try the statements of a command, and return the reason to reject the command, or ""."""
+        method = self.method_in(command)
+        if method not in (Sql.execute, Sql.execute_each, Sql.execute_many, Sql.load, Sql.transact):
+            return ""
+        try:
+            call: Any = self._commands.decode(command)
+        except (ValueError, RecursionError):  # the command fails in the same way
+            return ""
+        if method is Sql.transact:
+            return why_too_large(self.db, call.transaction, call.steps)
+        if method is Sql.execute_many:
+            steps = [Step(call.sql, rows=call.rows)]
+        elif method is Sql.load:
+            steps = [Step(call.script)]
+        else:
+            steps = [Step(statement.sql, statement.parameters) for statement in call.statements]
+        return why_too_large(self.db, Transaction(0, self.db.time), steps)
 
     def explain_slow_command(self, command: bytes) -> str:
         """Return the query plans of a command's first statements, preferring plans with a full scan."""
