@@ -84,7 +84,7 @@ class Namespace:
                 raise NoNamespaces(
                     "`unshare --net` was refused: this kernel, or this container, has no namespaces"
                 )
-            self.tun = _open_tun(f"{self._name}p")
+            self.tun = open_tun(f"{self._name}p")
             await self._configure_devices()
         except BaseException:
             await self.__aexit__()
@@ -140,7 +140,7 @@ class Namespace:
         )
 
 
-def _open_tun(name: str) -> int:
+def open_tun(name: str) -> int:
     tun = os.open(TUN, os.O_RDWR | os.O_NONBLOCK)
     try:
         fcntl.ioctl(tun, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _TUN_WITHOUT_HEADER))
