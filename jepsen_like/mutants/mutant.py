@@ -21,6 +21,7 @@ from jepsen_like.sim.swarm import (
     FIRST_GROUPS_SEED,
     FIRST_MAINTENANCE_SEED,
     FIRST_PLACEMENT_SEED,
+    FIRST_RESET_SEED,
 )
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
@@ -65,10 +66,14 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `MoveScenario` that a plan with placement must have."""
     maintenance: MaintenanceName | None = None
     """The `Maintenance` that the plan must have. Seeds then start at `FIRST_MAINTENANCE_SEED`."""
+    resets: bool = False
+    """Whether cuts must reset connections while clients read by lease. Seeds then start at `FIRST_RESET_SEED`."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.resets:
+            return FIRST_RESET_SEED
         if self.maintenance:
             return FIRST_MAINTENANCE_SEED
         if self.placement:
@@ -93,6 +98,7 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, MoveScenario)))
             and self.maintenance
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, Maintenance)))
+            and (not self.resets or (plan.resets == "crashes and cuts" and plan.workload.leases > 0))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

@@ -15,7 +15,7 @@ from jepsen_like.faults import AnyFault, Drift, MoveScenario, ends
 from jepsen_like.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
-from raftlog.testing.network import NetworkConditions
+from raftlog.testing.network import NetworkConditions, Resets
 
 Tier: TypeAlias = Literal["core", "node"]
 """What is simulated: bare Raft cores (`core`), or whole nodes with the real client (`node`)."""
@@ -148,6 +148,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     settings: Settings = Settings()
     weather: NetworkConditions = NetworkConditions()
     """The network conditions while no fault changes them."""
+    resets: Resets = "none"
+    """The faults that nodes notice at once, by connections that are reset and refused."""
     sync: tuple[Micros, ...] = (200, 300, 500, 2_000, 20_000)
     """Possible durations of a disk sync, chosen at random."""
     segment: int = 64 << 10

@@ -122,6 +122,8 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
     """The sender's wall clock, or 0 if not reported."""
     applied: Index | None = None
     """The leader's applied index, by which the receiver knows whether it has caught up; None if not reported."""
+    revocable: bool = False
+    """Whether no lease depends on this round, so that `vote_span` ends if the receiver loses the leader."""
 
 
 class HeartbeatAck(Envelope, frozen=True, kw_only=True):

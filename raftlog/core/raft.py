@@ -47,7 +47,7 @@ from raftlog.core.settings import Settings
 from raftlog.core.state import State
 from raftlog.core.state.snapshot_install import can_replace_state, find_conflict, install, reinstall
 from raftlog.core.status import Status
-from raftlog.core.versions import FIRST_RELEASE, OutdatedRelease, Versions
+from raftlog.core.versions import FAILS_OVER_FAST, FIRST_RELEASE, OutdatedRelease, Versions
 
 
 class Raft:
@@ -139,6 +139,8 @@ class Raft:
         # lower, and makes this node a follower if its term is higher (paper 5.1).
         if isinstance(message, PreVoteRequest):
             if answer_pre_vote(state, message, leading=isinstance(self.role, Leader)):
+                if self.role.yields_to(message):
+                    self._transition(Follow(None, f"lets {message.sender:016x} campaign first"))
                 self.role.delay_campaign()
             elif not state.log.up_to_date(message.last):
                 self.role.hasten_campaign()
@@ -231,6 +233,17 @@ class Raft:
         """
         self._advance_clock(now)
         notify_non_member(self.state, node)
+
+    def peer_lost(self, node: NodeId, now: Micros) -> None:
+        """Report that all connections to `node` are closed, and cannot be reopened. A false report is safe.
+
+        If `node` leads, this node campaigns and votes without waiting for a timeout, as far as its promises allow.
+        """
+        self._advance_clock(now)
+        is_enabled = self.state.membership.versions.level >= FAILS_OVER_FAST
+        if is_enabled and isinstance(self.role, Follower) and self.role.leader == node:
+            self.role.on_leader_lost()
+            self._report_leadership(f"lost its connections to {node:016x}")
 
     def storage_done(self, hard_state: HardState | None, last: EntryId | None, now: Micros) -> None:
         """Report that the oldest incomplete write is synced, with its hard state and its last entry."""
@@ -409,8 +422,20 @@ class Raft:
         self._advance_clock(now)
         return self.role.begin_coalesced_heartbeat() if isinstance(self.role, Leader) else 0
 
+    @property
+    def is_heartbeat_revocable(self) -> bool:
+        """Whether this node leads, and no lease depends on its newest heartbeat round."""
+        return isinstance(self.role, Leader) and self.role.is_round_revocable
+
     def coalesced_heartbeat_received(
-        self, sender: NodeId, term: Term, round: int, vote_span: Micros, now: Micros
+        self,
+        sender: NodeId,
+        term: Term,
+        round: int,
+        vote_span: Micros,
+        now: Micros,
+        *,
+        revocable: bool = False,
     ) -> bool:
         """Process a coalesced heartbeat, and return whether to acknowledge its round.
 
@@ -421,7 +446,7 @@ class Raft:
         return (
             term == self.state.term
             and isinstance(role, Follower)
-            and role.on_coalesced_heartbeat(sender, round, vote_span)
+            and role.on_coalesced_heartbeat(sender, round, vote_span, revocable)
         )
 
     def coalesced_heartbeat_acked(self, sender: NodeId, term: Term, round: int, now: Micros) -> None:
@@ -582,6 +607,9 @@ class Raft:
             self.role = self._become(transition)
             self.leads = isinstance(self.role, Leader)
             transition = self.role.enter()
+        self._report_leadership(reason)
+
+    def _report_leadership(self, reason: str) -> None:
         leadership = self.role.name, self.state.term, self.role.leader
         if leadership != self.leadership:
             self.leadership = leadership

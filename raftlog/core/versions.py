@@ -24,7 +24,8 @@ LEVEL = 9
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
 - Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
-  `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES` and `HAS_HANDLERS`. SQL commits validate the order of rows.
+  `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS` and `FAILS_OVER_FAST`. SQL commits validate the order
+  of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -94,6 +95,8 @@ ENCODES_MORE_TYPES = 9
 """The first level at which a subclass of a declared error may contain the types that msgspec lacks."""
 HAS_HANDLERS = 9
 """The first level at which groups have an outbox, which keeps events for handlers."""
+FAILS_OVER_FAST = 9
+"""The first level at which followers campaign as soon as they have lost their connections to the leader."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -23,6 +23,7 @@ class HeartbeatCoalescer:
         self._replicas = replicas
         self._settings = settings
         self._beats: defaultdict[NodeId, list[int]] = defaultdict(list)
+        self._revocable: defaultdict[NodeId, list[int]] = defaultdict(list)
         self._responses: defaultdict[NodeId, list[int]] = defaultdict(list)
         self._responses_due: Micros | None = None
 
@@ -40,6 +41,8 @@ class HeartbeatCoalescer:
             return False
         for peer in replica.raft.state.peers:
             self._beats[peer] += group, replica.raft.state.term, round
+            if replica.raft.is_heartbeat_revocable:
+                self._revocable[peer].append(group)
         self._node.scheduler.set_deadline(group, replica.deadline, now)
         return True
 
@@ -49,7 +52,8 @@ class HeartbeatCoalescer:
             return
         beats, answers, span = self._beats, self._responses, self._settings.vote_span
         for peer in sorted({*beats, *answers}):
-            self._node.send(Pulses(span, tuple(beats.pop(peer, ())), tuple(answers.pop(peer, ()))), peer)
+            parts = (tuple(queued.pop(peer, ())) for queued in (beats, answers, self._revocable))
+            self._node.send(Pulses(span, *parts), peer)
         self._responses_due = None
 
     def receive(self, peer: NodeId, pulses: Pulses) -> None:
@@ -59,9 +63,10 @@ class HeartbeatCoalescer:
             replica.raft.coalesced_heartbeat_acked(peer, term, round, now)
             if replica.raft.has_ready:  # it has confirmed a read
                 replica.context.schedule_run()
+        revocable = set(pulses.revocable)
         for replica, term, round in self._rows(pulses.beats):
             accepted = _is_quiescent(replica) and replica.raft.coalesced_heartbeat_received(
-                peer, term, round, pulses.vote_span, now
+                peer, term, round, pulses.vote_span, now, revocable=replica.group in revocable
             )
             self._responses[peer] += replica.group, term, round if accepted else 0
             if accepted:

@@ -123,6 +123,16 @@ class Peers:
         """Record that a copy of a peer's data directory runs at `address`."""
         self._copies.record_refused(node, address, self._context.clock.monotonic())
 
+    def peer_lost(self, peer: NodeId) -> None:
+        """Let the groups that `peer` leads elect a successor, if this node still reaches a quorum.
+
+        Otherwise the fault is more likely on this side, or in a proxy that all nodes share.
+        """
+        reached = self._transport.connected | {self._replicas[META_GROUP].raft.state.node}
+        for replica in self._replicas.values():
+            if replica.raft.leader == peer and replica.membership.quorum.agrees(reached.__contains__):
+                replica.on_leader_lost(peer)
+
     @property
     def copy_warnings(self) -> tuple[str, ...]:
         """One warning for each running copy of a member's data directory."""

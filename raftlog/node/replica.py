@@ -276,6 +276,13 @@ class Replica:
             return self._respond_immediately()
         return self.raft.has_ready
 
+    def on_leader_lost(self, leader: NodeId) -> None:
+        """Tell the core that all connections to the leader are lost, and with them the replies to forwards."""
+        self.raft.peer_lost(leader, self.context.clock.monotonic())
+        if self.raft.leader is None:
+            self.proposals.abandon_forwards()
+            self.context.schedule_full_run()
+
     def _respond_immediately(self) -> bool:
         """Start the write or send the response that the leader waits for. Return whether a run is needed too."""
         now = self.raft.state.now

@@ -505,6 +505,7 @@ class Pulses(_message.Message):
     VOTE_SPAN_FIELD_NUMBER: _builtins.int
     BEATS_FIELD_NUMBER: _builtins.int
     ANSWERS_FIELD_NUMBER: _builtins.int
+    REVOCABLE_FIELD_NUMBER: _builtins.int
     vote_span: _builtins.int
     """microseconds"""
     @_builtins.property
@@ -515,16 +516,21 @@ class Pulses(_message.Message):
     def answers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """flattened (group, term, round) triples; round 0 requests a full Heartbeat"""
 
+    @_builtins.property
+    def revocable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the groups whose heartbeats are revocable, as in Heartbeat"""
+
     def __init__(
         self,
         *,
         vote_span: _builtins.int = ...,
         beats: _abc.Iterable[_builtins.int] | None = ...,
         answers: _abc.Iterable[_builtins.int] | None = ...,
+        revocable: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "beats", b"beats", "vote_span", b"vote_span"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answers", b"answers", "beats", b"beats", "revocable", b"revocable", "vote_span", b"vote_span"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -970,6 +976,7 @@ class Heartbeat(_message.Message):
     FOR_READS_FIELD_NUMBER: _builtins.int
     WALL_FIELD_NUMBER: _builtins.int
     APPLIED_FIELD_NUMBER: _builtins.int
+    REVOCABLE_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     commit: _builtins.int
     vote_span: _builtins.int
@@ -982,6 +989,8 @@ class Heartbeat(_message.Message):
     """the sender's wall clock, in microseconds since the Unix epoch; 0: not reported"""
     applied: _builtins.int
     """the leader's applied index; absent: not reported"""
+    revocable: _builtins.bool
+    """no lease depends on this round: a receiver that loses its connections to the leader may vote"""
     @_builtins.property
     def compare(self) -> Global___Checkpoint:
         """a checkpoint of the leader's state machine, for the follower to compare"""
@@ -1017,10 +1026,11 @@ class Heartbeat(_message.Message):
         for_reads: _builtins.bool = ...,
         wall: _builtins.int = ...,
         applied: _builtins.int | None = ...,
+        revocable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_applied", b"_applied", "applied", b"applied", "compare", b"compare", "match", b"match", "origin", b"origin", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_applied", b"_applied", "applied", b"applied", "commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wall", b"wall", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_applied", b"_applied", "applied", b"applied", "commit", b"commit", "compare", b"compare", "decided", b"decided", "for_reads", b"for_reads", "match", b"match", "origin", b"origin", "revocable", b"revocable", "round", b"round", "verdict", b"verdict", "vote_span", b"vote_span", "wall", b"wall", "wants_state_digest", b"wants_state_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__applied: _TypeAlias = _typing.Literal["applied"]  # noqa: Y015
     _WhichOneofArgType__applied: _TypeAlias = _typing.Literal["_applied", b"_applied"]  # noqa: Y015

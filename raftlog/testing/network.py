@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context
 from dataclasses import dataclass
 from random import Random
-from typing import Protocol
+from typing import Literal, Protocol, TypeAlias
 
 from raftlog.core.ids import Micros
 from raftlog.testing.loop import SimLoop
@@ -37,6 +37,9 @@ class NetworkConditions:
     patience: Micros = 3_000_000
     """The connection timeout: a connection breaks once its route has been cut for this long."""
 
+
+Resets: TypeAlias = Literal["none", "crashes", "crashes and cuts"]
+"""The faults that make nodes lose their connections at once. Nodes notice other faults only by timeouts."""
 
 Weather = NetworkConditions
 """An alias of `NetworkConditions`, used by fault plans that were written for earlier releases."""
@@ -99,6 +102,7 @@ class SimNetwork:
         self.loop = loop
         self.conditions = conditions or NetworkConditions()
         self.observer: Observer | None = None
+        self.resets: Resets = "crashes"
         self.dns: dict[str, list[str]] = {}
         """The hosts that each DNS name resolves to."""
         self._slow: dict[tuple[str, str], Micros] = {}
@@ -118,7 +122,8 @@ class SimNetwork:
             return
         self._cut_serial += 1
         self._cuts[origin, target] = self._cut_serial
-        self.later(self.conditions.patience, self._time_out_connections, origin, target, self._cut_serial)
+        patience = self.delay(origin, target) if self.refuses(origin, target) else self.conditions.patience
+        self.later(patience, self._time_out_connections, origin, target, self._cut_serial)
 
     def restore(self, origin: str, target: str) -> None:
         """Restore the route from `origin` to `target`."""
@@ -211,6 +216,12 @@ class SimNetwork:
     def is_cut(self, origin: str, target: str) -> bool:
         """Return whether the route from `origin` to `target` is cut."""
         return (origin, target) in self._cuts
+
+    def refuses(self, origin: str, target: str) -> bool:
+        """Return whether a cut between two hosts resets and refuses connections, as a rejecting firewall does."""
+        return self.resets == "crashes and cuts" and (
+            self.is_cut(origin, target) or self.is_cut(target, origin)
+        )
 
     def is_hung(self, host: str) -> bool:
         """Return whether delivery to a host is suspended."""

@@ -33,6 +33,7 @@ from raftlog.transport.peer.handshake import (
     WireIdentity,
     check_welcome,
 )
+from raftlog.transport.peer.loss_detector import STABLE_SECONDS, LossDetector
 from raftlog.transport.peer.port import Inbox
 
 _BYTES_PER_MICRO = 100
@@ -72,6 +73,7 @@ class SimTransport:
         self._closed = False
         self._crashed = False
         self._context = copy_context()
+        self.losses = LossDetector(self._detect_later, self._report_loss)
         network.listen("peer", address, self)
 
     @property
@@ -169,6 +171,7 @@ class SimTransport:
         if previous is not None:
             previous.end(f"node {hello.sender:016x} has opened a newer {hello.lane.value} stream")
         arrival = self._incoming_streams[hello.sender, hello.lane] = _IncomingStream(self, hello, sender)
+        self.losses.stream_opened(hello.sender)
         self.network.carry(
             self.host, sender.host, lambda: sender.on_welcome(attempt, hello, verdict, arrival)
         )
@@ -193,11 +196,20 @@ class SimTransport:
         """Schedule a callback on this host after `seconds`."""
         self.network.later(round(seconds * MICROS), callback, *args, context=self._context)
 
+    def _detect_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        if self.network.resets != "none" and not self._closed:
+            self.call_later(seconds, callback)
+
+    def _report_loss(self, peer: NodeId) -> None:
+        if peer in self._senders and self._inbox is not None:
+            self._inbox.peer_lost(peer)
+
     def forget_incoming(self, arrival: "_IncomingStream") -> None:
         """Unregister an incoming stream that has ended."""
         key = (arrival.hello.sender, arrival.hello.lane)
         if self._incoming_streams.get(key) is arrival:
             del self._incoming_streams[key]
+            self.losses.stream_closed(arrival.hello.sender)
 
     def _end_refused_streams(self) -> None:
         for arrival in list(self._incoming_streams.values()):
@@ -251,6 +263,8 @@ class _OutgoingStream:
         self._network.watch(self)
         self._peer = arrival.owner.identity
         sender.owner.admission.outgoing_opened(self._peer.node, self._peer.boot)
+        sender.owner.losses.stream_opened(self._peer.node)
+        self.opened_at = self._network.loop.micros
 
     @property
     def ends(self) -> tuple[str, str]:
@@ -308,11 +322,14 @@ class _OutgoingStream:
     def end(self) -> None:
         """Close the stream, dropping the frames in flight."""
         self._sender.owner.admission.outgoing_closed(self._peer.node, self._peer.boot)
+        self._sender.owner.losses.stream_closed(self._peer.node)
         self._delivery_queue.end()
         self._network.unwatch(self)
 
     def abandon(self) -> None:
         """Close the stream because the sender has crashed. Frames in flight still arrive."""
+        if self._network.resets != "none":
+            self._delivery_queue.put(0, self.arrival.close_silently)
         self._delivery_queue.abandon()
         self._network.unwatch(self)
 
@@ -356,7 +373,10 @@ class _Sender:
 
         timeout = self.owner.limits.handshake_timeout
         self.owner.call_later(timeout, self._fail, attempt, f"no response in {timeout} s")
-        network.carry(self.host, peer_host, arrive)
+        if network.refuses(self.host, peer_host):
+            network.later(network.delay(self.host, peer_host), self._fail, attempt, "connection refused")
+        else:
+            network.carry(self.host, peer_host, arrive)
 
     def refuse(self, peer_host: str, attempt: object, reason: str) -> None:
         """Send the rejection of a dial attempt from `peer_host` back to this sender."""
@@ -388,10 +408,15 @@ class _Sender:
     def on_stream_ended(self, arrival: _IncomingStream, reason: str) -> None:
         """Redial after the peer has closed `arrival`, if that is the other end of the current stream."""
         if self._stream is not None and self._stream.arrival is arrival:
+            network = self.owner.network
+            was_stable = network.loop.micros >= self._stream.opened_at + STABLE_SECONDS * MICROS
             self._stream.end()
             self._stream = None
             self._report(f"node {self._peer:016x} at {self.address} hung up: {reason}")
-            self._dial_later()
+            if was_stable and network.resets != "none":
+                self.owner.call_later(0, self.dial)
+            else:
+                self._dial_later()
 
     def stop(self) -> None:
         """Close the stream and stop dialling, because the peer was removed."""
@@ -411,6 +436,7 @@ class _Sender:
     def _fail(self, attempt: object, reason: str) -> None:
         if attempt is self._attempt and not self._stopped:
             self._attempt = None
+            self.owner.losses.dial_failed(self._peer)
             self._report(f"no stream to node {self._peer:016x} at {self.address}: {reason}")
             self._dial_later()
 

@@ -79,6 +79,7 @@ class NodeTierContext:
         # The environment, and what faults have done to it.
         self.effects = FaultEffects(self.trace.count)
         self.network = SimNetwork(self.random_for("network"), loop, plan.weather)
+        self.network.resets = plan.resets
         self.disk_budget = DiskFaultBudget(plan.names[: plan.voters], plan.names[plan.voters :])
         """The budget that keeps faults from destroying more disks than Raft tolerates."""
         self.founders = plan.voters + plan.learners

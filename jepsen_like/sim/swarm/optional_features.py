@@ -1,16 +1,28 @@
 """Generates the features that only higher seed ranges have, so that lower seeds keep their plans.
 
 Seeds from `FIRST_LATER_SEED` on add SQL, topics and operator actions. Seeds from `FIRST_GROUPS_SEED` on also add
-groups.
+groups. From `FIRST_RESET_SEED` on, faults reset connections.
 """
 
 from collections.abc import Iterator
 from random import Random
 from typing import Literal
 
-from jepsen_like.faults import AddGroup, AnyFault, MachineName, NewCluster, Readdress, RemoveGroup, Upgrade
+from jepsen_like.faults import (
+    LEADER,
+    AddGroup,
+    AnyFault,
+    Kill,
+    MachineName,
+    NewCluster,
+    Partition,
+    Readdress,
+    RemoveGroup,
+    Upgrade,
+)
 from jepsen_like.sim.swarm.random_choices import SECOND, TIME_BEFORE_FAULTS, duration
 from raftlog.core.ids import Micros
+from raftlog.testing.network import Resets
 
 FIRST_LATER_SEED = 10_000_000
 _SOURCES: tuple[Literal["backup", "survivor"], ...] = ("backup", "survivor")
@@ -18,6 +30,7 @@ _MACHINES: tuple[MachineName, ...] = ("key-value", "key-value", "key-value", "sq
 FIRST_GROUPS_SEED = 20_000_000
 FIRST_PLACEMENT_SEED = 40_000_000
 FIRST_MAINTENANCE_SEED = 70_000_000
+FIRST_RESET_SEED = 80_000_000
 MAX_GROUPS = 5
 """The maximum number of simultaneous groups, including group 0."""
 _GROUP_MACHINES: tuple[MachineName, ...] = (*("key-value",) * 6, "sql", "topics")
@@ -73,6 +86,19 @@ def operator_actions(
     if random.random() < 0.2:
         acts.append(NewCluster(at=_time(random, span), source=random.choice(_SOURCES)))
     return old, acts
+
+
+def resets(seed: int, names: tuple[str, ...], span: Micros) -> tuple[Resets, list[AnyFault]]:
+    """Return the faults that reset connections, and a few such faults of the leader."""
+    random = Random(f"{seed}/resets")
+    if seed < FIRST_RESET_SEED or span < 2 * TIME_BEFORE_FAULTS or random.random() < 0.1:
+        return "none", []
+    times = [_time(random, span) for _ in range(random.randint(1, 4))]
+    if random.random() < 0.3:
+        return "crashes", [Kill(at=at, nodes=(LEADER,), down=duration(random)) for at in times]
+    return "crashes and cuts", [
+        Partition(at=at, sides=((LEADER,), names), span=duration(random)) for at in times
+    ]
 
 
 def _time(random: Random, span: Micros) -> Micros:

@@ -20,6 +20,7 @@ from jepsen_like.sim.swarm.optional_features import (
     machine,
     open_transactions,
     operator_actions,
+    resets,
     slot,
     sql_bursts,
 )
@@ -96,6 +97,8 @@ def generate_cluster_plan(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan
     faults += acts
     if tier == "node":
         faults += group_changes(seed, span)
+    reset_by, lost_leaders = resets(seed, names, span)
+    faults += lost_leaders
     connections, deferred_keys = sql_bursts(seed) if tier == "node" else (0, False)
     # The arguments that use `random` share one generator, so reordering them would change existing plans.
     return Plan(
@@ -109,6 +112,7 @@ def generate_cluster_plan(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan
         slot=slot(seed) if tier == "core" else None,
         settings=chosen,
         weather=network_conditions(random, calm=random.random() < 0.4),
+        resets=reset_by,
         sync=random.choice(((200, 300, 500), (200, 300, 500, 2_000, 20_000), (1_000, 5_000, 30_000, 80_000))),
         segment=random.choice((32 << 10, 32 << 10, 64 << 10, 256 << 10)),
         early=random.choice((0, 400, 1_000)),

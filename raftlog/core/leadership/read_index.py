@@ -18,6 +18,8 @@ The argument depends on the following:
   rest of the term. In the next term, only a message from that term's leader can release the voters.
 - A node's promise covers its vote for itself. A node that is told to campaign without a transfer asks for
   pre-votes, and does not become a candidate before its promise expires.
+- Lost connections. A follower that loses its connections to the leader keeps its promise, unless the heartbeat was
+  *revocable*. A leader sends such heartbeats while no read asks for the lease, and bases no lease on them.
 - Restarts. A restarted voter refuses votes for `MAX_VOTE_SPAN` (2 s). The exceptions are a sole voter, and a node
   in term 0, which has promised nothing.
 - Settings may differ between nodes. The heartbeat carries the span, and both leader and receiver cap it at 2 s.
@@ -34,6 +36,10 @@ from raftlog.core.leadership.progress import LONG_AGO, Progress
 from raftlog.core.message import ReadIndexResponse
 from raftlog.core.ready import ReadRefused, ReadReleased
 from raftlog.core.state import State
+from raftlog.core.versions import FAILS_OVER_FAST
+
+LEASE_USE_TIMEOUTS = 10
+"""The election timeouts after a lease read during which the leader keeps asking for promises."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True):
@@ -68,6 +74,9 @@ class ReadIndex:
         self._reads = UnconfirmedReads()
         self._heartbeats = HeartbeatTimes(state.settings.lease)
         self._lease_ended = False
+        self._lease_wanted_until: Micros = state.now
+        self._last_revocable = 0
+        """The newest revocable round. Only the acknowledgement of a later round extends the lease."""
 
     @property
     def needs_round(self) -> bool:
@@ -98,6 +107,10 @@ class ReadIndex:
 
     def add(self, request: ReadRequest, *, lease: bool) -> None:
         """Release a new read at once if `lease` is set and the lease is valid, or else queue it for the next round."""
+        if lease:
+            self._lease_wanted_until = (
+                self._state.now + LEASE_USE_TIMEOUTS * self._state.settings.election_timeout
+            )
         if lease and self.has_lease:
             self._answer(request, self._state.committed)
         else:
@@ -106,13 +119,23 @@ class ReadIndex:
     def begin_round(self, number: int) -> None:
         """Record that a heartbeat round is being sent now, and assign the waiting reads to that round."""
         self._heartbeats.add(number, self._state.now)
+        if (
+            self._state.now >= self._lease_wanted_until
+            and self._state.membership.versions.level >= FAILS_OVER_FAST
+        ):
+            self._last_revocable = number
         if self.needs_round:
             self._reads.begin_round(number, self._state.committed)
+
+    def is_revocable(self, round: int) -> bool:
+        """Return whether the round that has just begun asks for no binding promise."""
+        return round == self._last_revocable
 
     def record_round(self, round: int, progress: Progress) -> None:
         """Record a follower's acknowledgement of a round, extend the lease, and release confirmed reads."""
         progress.acked_round = max(progress.acked_round, round)
-        progress.promised_at = max(progress.promised_at, self._heartbeats.at(round))
+        if round > self._last_revocable:
+            progress.promised_at = max(progress.promised_at, self._heartbeats.at(round))
         self.release_confirmed()
 
     def sent_at(self, round: int) -> Micros | None:

@@ -26,6 +26,8 @@ class PreCandidate(Role):
     def __init__(self, state: State) -> None:
         super().__init__(state)
         self._election_deadline = state.election_deadline()
+        if state.hurries:  # the other voters may not have noticed the loss yet
+            self._election_deadline = state.now + state.settings.heartbeat // 2
         self._ballots: dict[NodeId, bool] = {state.node: True}
 
     @property
@@ -46,7 +48,18 @@ class PreCandidate(Role):
     def hasten_campaign(self) -> None:
         """Retry within a heartbeat interval, since the promise that made a voter refuse may have expired."""
         soon = self.state.now + self.state.random.randrange(self.state.settings.heartbeat)
-        self._election_deadline = min(self._election_deadline, soon)
+        self._election_deadline = min(self._election_deadline, self.state.now if self.state.hurries else soon)
+
+    def delay_campaign(self) -> None:
+        """Postpone a hurried retry until the rival has asked for votes."""
+        if self.state.hurries:
+            self._election_deadline = self.state.now + self.state.settings.heartbeat
+
+    def yields_to(self, rival: PreVoteRequest) -> bool:
+        """Break a tie. Voters notice a lost leader at the same moment, so two of them could win their pre-votes."""
+        state = self.state
+        is_preferred = state.succession_key(rival.sender) < state.succession_key(state.node)
+        return state.hurries and (rival.last > state.log.last or is_preferred)
 
     def step(self, message: Message) -> Transition | None:
         """Count the responses to this pre-vote. Become a follower after granting a vote or learning of a removal."""
@@ -129,6 +142,9 @@ class Candidate(Role):
                 return self._count_votes()
             case VoteRequest():
                 answer_vote(self.state, message, leading=False)
+                if self.state.hurries:  # the vote may have split
+                    pause = self.state.settings.heartbeat
+                    self._election_deadline = self.state.now + pause + self.state.random.randrange(pause)
                 return None
             case _:
                 return None

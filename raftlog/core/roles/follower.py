@@ -36,6 +36,10 @@ from raftlog.core.versions import Versions
 
 DEFERRED_CAMPAIGNS = 2
 """The election timeouts that a node with a full or slow disk, or a restoring state, waits before it campaigns."""
+HURRIED_HEARTBEATS = 5
+"""The heartbeat intervals after the loss of a leader during which elections are retried quickly."""
+_TURNS_PER_HEARTBEAT = 10
+"""The number of a lost leader's successors that get to campaign within one heartbeat interval."""
 
 
 class Follower(Role):
@@ -84,7 +88,23 @@ class Follower(Role):
         self.leader, self._owes_ack = None, False
         if not self.state.may_campaign or self._defers_campaign():
             return None
-        return PreCampaign("heard no leader for an election timeout")
+        return PreCampaign(
+            "has lost the leader" if self.state.hurries else "heard no leader for an election timeout"
+        )
+
+    def on_leader_lost(self) -> None:
+        """Forget the leader, and campaign in the order of succession once no lease can depend on this node."""
+        state, heartbeat = self.state, self.state.settings.heartbeat
+        own = state.succession_key(state.node)
+        turn = sum(
+            state.succession_key(voter) < own for voter in state.membership.voters if voter != self.leader
+        )
+        state.votes_refused_until = state.promised_until
+        free_at = max(state.now, state.votes_refused_until)
+        state.hurries_until = free_at + HURRIED_HEARTBEATS * heartbeat
+        self._election_deadline = free_at + turn * heartbeat // _TURNS_PER_HEARTBEAT
+        self.leader, self._owes_ack = None, False
+        self._refuse_reads(tuple(self._reads))
 
     def _defers_campaign(self) -> bool:
         """Count an expired election timeout, and return whether to let healthier nodes campaign first.
@@ -134,7 +154,9 @@ class Follower(Role):
     def hasten_campaign(self) -> None:
         """Campaign within a heartbeat interval after the leader has been silent for an election timeout."""
         state, settings = self.state, self.state.settings
-        if self.leader is not None and self._round:
+        if state.hurries and not state.degraded and state.term == state.led_term:
+            self._election_deadline = max(state.now, state.votes_refused_until)
+        elif self.leader is not None and self._round:
             missed_at = state.votes_refused_until - settings.vote_span + settings.election_timeout
             soon = max(state.now, missed_at) + state.random.randrange(settings.heartbeat)
             self._election_deadline = min(self._election_deadline, soon)
@@ -170,7 +192,7 @@ class Follower(Role):
             return False
         self.leader = sender
         self._deferred = 0
-        self.state.led_term = self.state.term
+        self.state.led_term, self.state.hurries_until = self.state.term, self.state.now
         self._election_deadline = self.state.election_deadline(leader=sender)
         self.state.removed = False
         return True
@@ -186,7 +208,7 @@ class Follower(Role):
         known = match is None or match.index <= log.base.last.index or log.matches(match)
         return known and message.commit <= log.last.index
 
-    def on_coalesced_heartbeat(self, sender: NodeId, round: int, vote_span: Micros) -> bool:
+    def on_coalesced_heartbeat(self, sender: NodeId, round: int, vote_span: Micros, revocable: bool) -> bool:
         """Process a coalesced heartbeat, and return whether to acknowledge it.
 
         A full heartbeat from the same leader must have come first, because only that reveals lost entries.
@@ -195,22 +217,24 @@ class Follower(Role):
         if self.leader != sender or not self._round or state.synced.term != state.term or state.unfit:
             return False
         self._election_deadline = state.election_deadline(leader=sender)
-        self._promise(sender, round, vote_span)
+        self._promise(sender, round, vote_span, revocable)
         return True
 
-    def _promise(self, leader: NodeId, round: int, vote_span: Micros) -> None:
-        """Promise the leader not to vote or campaign for `vote_span`. The leader's lease depends on this promise."""
+    def _promise(self, leader: NodeId, round: int, vote_span: Micros, revocable: bool) -> None:
+        """Promise the leader not to vote or campaign for `vote_span`. A lease may depend on it, unless `revocable`."""
         state = self.state
         self._round = max(self._round, round)
         span = min(vote_span, MAX_VOTE_SPAN)
         state.votes_refused_until = max(state.votes_refused_until, state.now + span)
+        if not revocable:
+            state.promised_until = max(state.promised_until, state.now + span)
         if self._election_deadline < state.votes_refused_until:
             self._election_deadline = state.election_deadline(leader=leader)
 
     def _heartbeat(self, message: Heartbeat) -> None:
         """Renew the promise, advance the commit index, compare digests, and acknowledge the heartbeat."""
         state = self.state
-        self._promise(message.sender, message.round, message.vote_span)
+        self._promise(message.sender, message.round, message.vote_span, message.revocable)
         self.verified = max(self.verified, message.commit)
         state.commit_to(message.commit)
         if message.for_reads:

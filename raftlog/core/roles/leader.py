@@ -254,6 +254,7 @@ class Leader(Role):
                 match=self._last_acknowledged(progress),
                 wall=state.reported_wall,
                 applied=state.applied,
+                revocable=self.is_round_revocable,
             )
             state.send(heartbeat)
         self._transfer.proceed()
@@ -274,6 +275,7 @@ class Leader(Role):
                     vote_span=state.settings.vote_span,
                     origin=state.origin,
                     for_reads=True,
+                    revocable=self.is_round_revocable,
                 )
                 state.send(heartbeat)
         if len(self._thrift.spared) == len(self.progress):  # the leader alone is a quorum
@@ -692,6 +694,11 @@ class Leader(Role):
     def read_index(self, id: RequestId, *, lease: bool) -> None:
         """Release a local read at once under the lease if `lease` allows that, otherwise after a heartbeat round."""
         self._read_index.add(ReadRequest(self.state.node, id), lease=lease)
+
+    @property
+    def is_round_revocable(self) -> bool:
+        """Whether no lease will depend on the newest heartbeat round."""
+        return self._read_index.is_revocable(self._round)
 
     @property
     def has_lease(self) -> bool:

@@ -10,7 +10,7 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import Index, Micros, NodeId, RequestId
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Change as MembershipChange
-from raftlog.core.message import Message
+from raftlog.core.message import Message, PreVoteRequest
 from raftlog.core.ready import (
     ChangeProposal,
     Missing,
@@ -91,6 +91,10 @@ class Role:
 
     def delay_campaign(self) -> None:
         """Campaign later, because this node has just granted a pre-vote to another node."""
+
+    def yields_to(self, rival: PreVoteRequest) -> bool:
+        """Return whether to give up this role, because this node has just granted a pre-vote to a better rival."""
+        return False
 
     def on_write_done(self) -> Transition | None:
         """React to the completion of a storage write."""

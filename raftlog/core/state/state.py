@@ -160,7 +160,11 @@ class State:
         self.unwritten: list[Entry] = []
         """The entries that the next `Ready` passes to storage."""
         self.votes_refused_until: Micros = now
-        """The end of this node's promise to a leader not to vote for another node."""
+        """Until when this node stays loyal to a leader, and votes for no other node. At least `promised_until`."""
+        self.promised_until: Micros = now
+        """The end of the promises on which a lease may depend. They hold even if the leader seems to be dead."""
+        self.hurries_until: Micros = now
+        """Until when this node retries elections quickly, because it has lost its connections to the leader."""
         self.may_lead = True
         """False while the driver cannot apply committed entries."""
         self.restoring = False
@@ -195,7 +199,7 @@ class State:
             f"the log begins after {self.log.base.last}, the snapshot stands for {self.snapshot}"
         )
         if self._may_have_promised(recovered):
-            self.votes_refused_until = now + MAX_VOTE_SPAN
+            self.votes_refused_until = self.promised_until = now + MAX_VOTE_SPAN
         self._reported = self.memberships[-1], self.membership_at(self.committed).index
         """The newest membership and the index of the newest committed one, as of the last `report_membership`."""
         self._was_member = self.is_member
@@ -337,6 +341,18 @@ class State:
     def refuses_votes(self) -> bool:
         """Whether this node's promise to a leader not to vote is still in force."""
         return self.now < self.votes_refused_until
+
+    @property
+    def hurries(self) -> bool:
+        """Whether an election is under way that lost connections have caused."""
+        return self.now < self.hurries_until
+
+    def succession_key(self, node: NodeId) -> tuple[int, int]:
+        """Return a key that orders the successors of a lost leader, the best first. The order differs by group."""
+        ids = self.membership.ids
+        return -self.ranks.get(node, 0), (ids.index(node) - self.group) % len(ids) if node in ids else len(
+            ids
+        )
 
     def election_deadline(self, *, leader: NodeId | None = None) -> Micros:
         """Return a randomized time at which to campaign: an election timeout from now, plus jitter.

@@ -413,6 +413,10 @@ class ProposalQueue:
             self._abandon_proposals(LOST)
         self._forwards.expire_overdue(now, self._raft.leader)
 
+    def abandon_forwards(self) -> None:
+        """Report the outcome of all forwarded commands as unknown."""
+        self._forwards.abandon()
+
     def close(self, reason: str, retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         rejection = self._errors.rejected(f"{reason}; the command was not proposed", retry_after)

@@ -18,6 +18,7 @@ from raftlog.transport.limits import Lane, TransportLimits
 from raftlog.transport.peer.codec import WANTS_RECEIPT, decode_packet, encode_welcome
 from raftlog.transport.peer.connection_log import ConnectionLog
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, Hello, StreamRefused
+from raftlog.transport.peer.loss_detector import LossDetector
 from raftlog.transport.peer.port import Inbox
 from raftlog.transport.struct_codec import BadFrame
 
@@ -75,6 +76,7 @@ class PeerService:
     reporter: ConnectionLog
     fail: Callable[[BaseException], None]
     """A callback that receives an unexpected exception and shuts down the node."""
+    losses: LossDetector
     inbox: Inbox | None = None
     direct_port: DirectPort | None = None
     _streams: dict[tuple[NodeId, Lane], IncomingStream] = field(default_factory=dict)
@@ -163,6 +165,7 @@ class PeerService:
                 self.admission.report_rejection(hello, verdict, self.inbox)
             return AbortStream(grpc.StatusCode.FAILED_PRECONDITION, verdict.reason)
         stream = self._register(hello)
+        self.losses.stream_opened(hello.sender)
         try:
             if self.direct_port is not None:
                 stream.offer = self.direct_port.offer(context.invocation_metadata())
@@ -180,6 +183,7 @@ class PeerService:
             stream.task.uncancel()
             return stream.ended
         finally:
+            self.losses.stream_closed(hello.sender)
             stream.ended = stream.ended or AbortStream(grpc.StatusCode.CANCELLED, "the stream has ended")
             if stream.offer is not None:
                 stream.offer.close()

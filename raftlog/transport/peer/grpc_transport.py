@@ -34,6 +34,7 @@ from raftlog.transport.peer.codec import WANTS_RECEIPT, decode_welcome, encode_h
 from raftlog.transport.peer.connection_log import ConnectionLog, OnEvent, ignore
 from raftlog.transport.peer.grpc_receiver import PeerService
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity, check_welcome
+from raftlog.transport.peer.loss_detector import STABLE_SECONDS, LossDetector
 from raftlog.transport.peer.port import Inbox
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import TlsFiles
@@ -84,7 +85,10 @@ class GrpcTransport:
         self.admission = Admission(identity)
         """The rules for accepting peers, shared with the node's other peer services."""
         self._reporter = ConnectionLog(on_event)
-        self._receiver = PeerService(self.admission, self._limits, ConnectionLog(on_event), self.fail)
+        self._losses = LossDetector(self._call_later, self._report_loss)
+        self._receiver = PeerService(
+            self.admission, self._limits, ConnectionLog(on_event), self.fail, self._losses
+        )
         self._group = asyncio.TaskGroup()
         self._peers: dict[NodeId, _Peer] = {}
         self._stopping: set[asyncio.Task[None]] = set()
@@ -180,6 +184,14 @@ class GrpcTransport:
         if self._stopping:
             await asyncio.wait(self._stopping)
 
+    def _call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        if not self._closed:
+            asyncio.get_running_loop().call_later(seconds, callback)
+
+    def _report_loss(self, peer: NodeId) -> None:
+        if peer in self._peers and self._receiver.inbox is not None:
+            self._receiver.inbox.peer_lost(peer)
+
     def _certified_host(self, address: str) -> str:
         """Return the host name that the certificate of the member at `address` must carry."""
         return normalize_host(self._name) if self._name else host_of(self._routes.get(address, address))
@@ -200,8 +212,8 @@ class GrpcTransport:
                 tls=self._tls,
                 limits=self._limits,
                 reporter=self._reporter,
-                # A direct connection would bypass the tunnel or proxy that a route names.
-                wants_direct=address not in self._routes,
+                losses=self._losses,
+                is_routed=address in self._routes,
                 is_paced=partial(self._paces, lane),
             )
             for lane in Lane
@@ -267,7 +279,8 @@ class Sender:
         tls: DialerTls | None,
         limits: TransportLimits,
         reporter: ConnectionLog,
-        wants_direct: bool = True,
+        losses: LossDetector,
+        is_routed: bool = False,
         is_paced: Callable[[], bool] = lambda: False,
     ) -> None:
         self._peer = peer
@@ -281,7 +294,12 @@ class Sender:
         self._is_paced = is_paced
         self._receipt: asyncio.Task[None] | None = None
         self._backoff = Backoff()
-        self._metadata = direct.REQUEST_OFFER if wants_direct else None
+        self._losses = losses
+        self._is_routed = is_routed
+        self._opened_at: float | None = None
+        """When the current or last dial was welcomed, if it was."""
+        # A direct connection would bypass the tunnel or proxy that a route names.
+        self._metadata = None if is_routed else direct.REQUEST_OFFER
         self._max_queued_bytes = limits.queue_bytes(lane)
         self.queue = SendQueue(self._max_queued_bytes)
         self.direct: direct.DirectConnection | None = None
@@ -313,7 +331,9 @@ class Sender:
             finally:
                 await channel.close()
             raise_if_cancelled()
-            await asyncio.sleep(self._backoff.next())
+            opened_at, self._opened_at = self._opened_at, None
+            if opened_at is None or asyncio.get_running_loop().time() < opened_at + STABLE_SECONDS:
+                await asyncio.sleep(self._backoff.next())
 
     async def _run_stream(self, channel: grpc.aio.Channel) -> None:
         """Open one stream, send frames until it fails, and log the reason."""
@@ -323,6 +343,8 @@ class Sender:
         try:
             boot = await self._handshake(call)
             self._admission.outgoing_opened(self._peer, boot)
+            self._losses.stream_opened(self._peer)
+            self._opened_at = asyncio.get_running_loop().time()
             try:
                 if offer := direct.offer_in(await call.initial_metadata()):
                     await self._send_with_offer(call, offer)
@@ -330,10 +352,13 @@ class Sender:
                     await self._send_frames(call)
             finally:
                 self._admission.outgoing_closed(self._peer, boot)
+                self._losses.stream_closed(self._peer)
         except StreamLost as lost:
             self._report(str(lost))
         except GRPC_FAILURES as error:
             reason = await end_reason(error, call)
+            if self._opened_at is None:
+                self._losses.dial_failed(self._peer, is_proxy_down=self._is_routed and "refused" in reason)
             # While the peer is down the reason varies (refused, timed out, no route). One cause keeps it to one log
             # line.
             cause = "no node responds" if connection_lost(error) else reason

@@ -39,6 +39,10 @@ class Inbox(Protocol):
         """
         ...
 
+    def peer_lost(self, peer: NodeId) -> None:
+        """Handle the loss of all connections to a peer that cannot be reconnected. The peer may still be alive."""
+        ...
+
 
 class Transport(Protocol):
     """Carries frames between the nodes of one cluster. Frames may be lost, delayed, duplicated and reordered.
@@ -116,6 +120,8 @@ class Pulses(msgspec.Struct, frozen=True):
     """The heartbeats, as flattened (group, term, round) triples."""
     answers: tuple[int, ...]
     """The acknowledgements, as flattened (group, term, round) triples. Round 0 requests a full `Heartbeat`."""
+    revocable: tuple[int, ...] = ()
+    """The groups whose heartbeats are revocable, as in a full `Heartbeat`."""
 
 
 Frame: TypeAlias = (

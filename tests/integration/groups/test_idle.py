@@ -15,10 +15,16 @@ from tests.support.cluster import SimulatedCluster, add, client_of, cluster_test
 from tests.support.polling import until
 
 
+async def use_lease(world: SimulatedCluster, group: int) -> None:
+    released = world.loop.create_future()
+    node_of(leader_in(world, group)).read(group, Level.LEASE, released.set_result)
+    assert await released is None
+
+
 async def with_idle_groups(world: SimulatedCluster, count: int) -> None:
     for number in range(1, count):
         await add_machine(world, f"purse{number}", Purse)
-    await until(lambda: len(leaders(world)) == 3)
+    await until(lambda: len(leaders(world)) == len(world.hosts))
     await asyncio.sleep(1)
 
 
@@ -68,6 +74,7 @@ async def test_busy_group_causes_no_turns_of_others(
 async def test_idle_leader_keeps_its_lease_and_tells_of_a_commit_promptly(world: SimulatedCluster) -> None:
     await with_idle_groups(world, 3)
     leader = node_of(leader_in(world, 1))
+    await use_lease(world, 1)
     for _ in range(50):
         await asyncio.sleep(0.037)
         raft = leader._replicas[1].raft
@@ -103,6 +110,7 @@ async def test_idle_leader_that_is_cut_off_has_no_lease_once_another_leads(
     world: SimulatedCluster, delay: float
 ) -> None:
     await with_idle_groups(world, 3)
+    await use_lease(world, 1)
     await asyncio.sleep(delay)
     old = leader_in(world, 1)
     raft = node_of(old)._replicas[1].raft
@@ -117,6 +125,7 @@ async def test_idle_leader_that_is_cut_off_has_no_lease_once_another_leads(
 @cluster_test()
 async def test_responses_of_an_earlier_term_extend_no_lease(world: SimulatedCluster) -> None:
     """Rounds are counted anew in each term, so a late response can name a round of the present term."""
+    await use_lease(world, 0)
     leader = leader_of(world)
     raft, others = node_of(leader)._replicas[0].raft, [host for host in world.hosts if host is not leader]
     world.network.isolate(leader.name, [host.name for host in others])

@@ -166,6 +166,10 @@ class LinkFaults:
             raise Skipped(f"{text} leaves nothing to cut")
         self._network.cut(cut)
         self.cut_counts.update(cut)
+        hosts = self._targets.hosts
+        for origin, target in cut if self._targets.context.plan.resets == "crashes and cuts" else ():
+            if origin in hosts and target in hosts:
+                self._targets.cluster.report_loss(hosts[target], hosts[origin])
         self._targets.after(span, self._restore, cut, number)
         return text
 

@@ -32,6 +32,7 @@ class Cluster:
         self._context = context
         self._timeline = context.timeline
         self._crashes = context.plan.random("crashes")
+        self._resets = context.plan.random("resets")
         self.driver = Driver(context, oracle)
         self.request_handler = RequestHandler(context, self.driver.perform_ready)
 
@@ -122,6 +123,23 @@ class Cluster:
         commands = [request for at in process.proposals.values() for _, request in at]
         for request in reads + commands:
             context.respond(request, OutcomeUnknown())
+        if context.plan.resets != "none" and not power:
+            for observer in context.hosts.values():
+                self.report_loss(observer, host)
+
+    def report_loss(self, observer: Host, lost: Host) -> None:
+        """Tell a node soon that it has lost its connections to a peer, which may be alive or back by then."""
+        if observer.process is not None:
+            delay = self._resets.randrange(self._resets.choice((1_000, 10_000, 300_000)))
+            self._timeline.at(self._timeline.now + delay, self._deliver_loss, observer.process, lost)
+
+    def _deliver_loss(self, process: Process, lost: Host) -> None:
+        if process.defer_if_stopped(self._deliver_loss, process, lost) or process.core.leader != lost.id:
+            return
+        self._context.trace.event("reset", process.host.id, lost.id)
+        self._context.counts["event/leader-lost" if lost.process is None else "event/live-leader-lost"] += 1
+        process.core.peer_lost(lost.id, process.host.clock.monotonic(self._timeline.now))
+        self.driver.perform_ready(process)
 
     def wipe(self, host: Host) -> None:
         """Destroy a node's disk permanently. The invariant checks still remember what the node has promised."""

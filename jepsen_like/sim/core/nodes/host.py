@@ -142,9 +142,9 @@ def first_membership(plan: Plan) -> Membership:
     ids = [NodeId(number) for number in range(1, plan.voters + plan.learners + 1)]
     priorities = dict(zip(ids, plan.priorities, strict=False))
     members = tuple(Member(id, f"n{id}", "", "", priority=priorities.get(id, 0)) for id in ids)
-    # Log time follows a clock that is set only in the current release.
+    # Log time follows a clock that is set, and nodes act on resets, only in the current release.
     sets_clocks = any(isinstance(fault, WallJump) for fault in plan.faults)
-    versions = Versions(LEVEL) if sets_clocks else FIRST_RELEASE
+    versions = Versions(LEVEL) if sets_clocks or plan.resets != "none" else FIRST_RELEASE
     return Membership(tuple(ids[: plan.voters]), (), tuple(ids[plan.voters :]), members, versions=versions)
 
 

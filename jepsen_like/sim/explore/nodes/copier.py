@@ -158,6 +158,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             " floor group hole impaired installing unsupported_reason leaving log_time may_lead "
             "node now origin removed restoring settings"
             " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
+            "promised_until hurries_until "
             "vote votes_refused_until wall wall_at disputed holds_level holds_version unreproduced",
             clocks=_PART,
             disk=_PART,
@@ -283,7 +284,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(CatchUp, "target began was_fast_enough"),
         CopyPlan(
             ReadIndex,
-            "_lease_ended",
+            "_lease_ended _lease_wanted_until _last_revocable",
             _state=_BACK_REFERENCE,
             _progress=_BACK_REFERENCE,
             _term_committed=_BACK_REFERENCE,
@@ -337,7 +338,7 @@ def reset_times(core: Raft) -> None:
     """
     state, role = core.state, core.role
     state.now, state.wall, state.wall_at = NOW, NOW + WALL_OFFSET, NOW
-    state.votes_refused_until = NOW
+    state.votes_refused_until = state.promised_until = state.hurries_until = NOW
     state.fence.ask_at = 0
     state.disk.writing_since = NOW if core._writes else None
     core._writes = deque((NOW, first) for _, first in core._writes)
@@ -361,6 +362,7 @@ def reset_times(core: Raft) -> None:
             for progress in role.progress.values():
                 progress.heard_at = progress.moved_at = NOW
                 progress.promised_at = LONG_AGO
+            role._read_index._lease_wanted_until = NOW
             heartbeats = role._read_index._heartbeats
             heartbeats._send_times, heartbeats._first = deque(), role._round + 1
             for catch_up in role._reconfiguration._learning.values():

@@ -16,6 +16,7 @@ from raftlog.core.message import Heartbeat, HeartbeatAck, Message, TimeoutNow
 
 FASTEST_CLOCK = (12, 13)
 """The fraction of a promise's duration that remains in true time on a clock that runs a twelfth too fast."""
+_NEVER: Micros = -(1 << 62)
 
 
 class VotePromises:
@@ -23,7 +24,7 @@ class VotePromises:
 
     A promise starts when the heartbeat is sent, and lasts as long as it would on the fastest permitted clock. The
     check applies whether or not the old leader holds a lease. A leader that is transferring leadership, or is not a
-    voter, relies on no promise.
+    voter, relies on no promise. A revocable heartbeat asks for none.
     """
 
     def __init__(
@@ -50,10 +51,12 @@ class VotePromises:
         """Record heartbeats, their acknowledgements and leadership transfers."""
         match message:
             case Heartbeat(sender=leader, term=term, round=number):
-                self._sent_at.setdefault((leader, term), {}).setdefault(number, now)
+                self._sent_at.setdefault((leader, term), {}).setdefault(
+                    number, _NEVER if message.revocable else now
+                )
             case HeartbeatAck(sender=follower, to=leader, term=term, round=number) if number:
                 promised = self._promised.setdefault((leader, term), {})
-                promised[follower] = max(promised.get(follower, 0), self._sent_at[leader, term][number])
+                promised[follower] = max(promised.get(follower, _NEVER), self._sent_at[leader, term][number])
             case TimeoutNow(sender=leader, term=term):
                 self._transferring.add((leader, term))
             case _:
@@ -90,7 +93,7 @@ class VotePromises:
 
 def _majority_since(voters: Sequence[NodeId], promised: dict[NodeId, Micros]) -> Micros:
     """Return the latest time since which a majority of `voters` has made a promise, or the distant past."""
-    times = sorted((promised.get(node, -(1 << 62)) for node in voters), reverse=True)
+    times = sorted((promised.get(node, _NEVER) for node in voters), reverse=True)
     return times[len(voters) // 2]
 
 
@@ -105,10 +108,12 @@ class CoalescedHeartbeatPromises:
         self._promised: dict[tuple[NodeId, Term], int] = {}
         """The newest round of each term for which a follower has made its promise."""
 
-    def heartbeat_received(self, view: CoreView, term: Term, round: int, until: Micros) -> None:
+    def heartbeat_received(
+        self, view: CoreView, term: Term, round: int, until: Micros, *, revocable: bool = False
+    ) -> None:
         """Record a follower's promise after a coalesced heartbeat, if the promise lasts at least until `until`."""
         state = view.state
-        if state.term == term and state.votes_refused_until >= until:
+        if state.term == term and (state.votes_refused_until if revocable else state.promised_until) >= until:
             self._promised[state.node, term] = max(round, self._promised.get((state.node, term), 0))
 
     def response_received(self, view: CoreView, follower: NodeId, counted_before: int) -> None:

@@ -185,7 +185,7 @@ class ObservedNode(Node):
         groups = self._context.groups
         for group, term, round in self._rows(pulses.beats):
             groups[group].checker.coalesced_heartbeats.heartbeat_received(
-                CoreView(self.core_of(group)), term, round, until
+                CoreView(self.core_of(group)), term, round, until, revocable=group in pulses.revocable
             )
         for group, before in counted.items():
             try:

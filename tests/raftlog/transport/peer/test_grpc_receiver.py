@@ -13,7 +13,10 @@ from raftlog.transport.peer import grpc_receiver
 async def test_the_first_write_is_not_cancelled(monkeypatch):
     """gRPC would send the stream's headers a second time with its status, and fail: the sender learns no reason."""
     monkeypatch.setattr(grpc_receiver, "encode_welcome", lambda verdict: b"")
-    service, written = grpc_receiver.PeerService(Mock(), TransportLimits(), Mock(), Mock(), Mock()), []
+    service, written = (
+        grpc_receiver.PeerService(Mock(), TransportLimits(), Mock(), Mock(), Mock(), Mock()),
+        [],
+    )
 
     async def write(packet):
         service.end_rejected_streams()  # the mock refuses

@@ -52,7 +52,12 @@ class Mailbox(ChangeNotifier):
     frames: list[tuple[NodeId, Lane, bytes]] = field(default_factory=list)
     non_members: list[tuple[NodeId, str]] = field(default_factory=list)
     copies: list[tuple[NodeId, str]] = field(default_factory=list)
+    lost: list[NodeId] = field(default_factory=list)
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def peer_lost(self, peer: NodeId) -> None:
+        self.lost.append(peer)
+        self.notify()
 
     def receive(self, peer: NodeId, lane: Lane, frame: bytes) -> None:
         self.frames.append((peer, lane, frame))
@@ -418,6 +423,14 @@ async def a_peer_that_moves_is_dialed_at_its_new_address(world: TransportEnviron
     await one.events.until_reported(f"connected to node {N2:016x} at {moved.address}", "[urgent]")
     assert one.transport.send(N2, Lane.URGENT, b"found you")
     await moved.inbox.until_received(1)
+
+
+@scenario
+async def a_peer_that_stops_is_reported_as_lost(world: TransportEnvironment) -> None:
+    one, two = await connected_pair(world)
+    await two.stop()
+    await one.inbox.until(lambda: one.inbox.lost == [N2], "the loss")
+    assert two.inbox.lost == []
 
 
 @scenario
