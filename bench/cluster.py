@@ -59,10 +59,6 @@ class RaftlogNodes(ProcessGroup):
         file = self._directory / f"{self._names[address]}.gaps"
         return [gap for gap in read_gaps(file) if gap.ended > begin]
 
-    def kill_node(self, address: str) -> None:
-        """Kill one node."""
-        self._nodes[address].kill()
-
     def restart(self, address: str) -> None:
         """Restart a node that was killed."""
         self._start(self._names[address], address)

@@ -97,12 +97,23 @@ def _program() -> pathlib.Path:
 class EtcdNodes(ProcessGroup):
     """A three-member etcd cluster."""
 
+    snapshot_entries = 100_000
+    """The entries between two snapshots, by default as in etcd 3.4. Set this before `start`."""
+
     def start(self) -> None:
         ports = reserve_ports(2 * len(NODES))
-        peers = dict(zip(NODES, ports, strict=False))
+        self._peers = dict(zip(NODES, ports, strict=False))
         for name, port in zip(NODES, ports[len(NODES) :], strict=True):
-            self._start(name, f"127.0.0.1:{port}", peers)
-        self.addresses = self._leader_first(self._leader())
+            self._start(name, f"127.0.0.1:{port}")
+        self.addresses = self._leader_first(self.leader())
+
+    def restart(self, address: str) -> None:
+        """Restart a member that was killed."""
+        self._start(self._nodes[address].name, address)
+
+    def try_put(self, address: str, seconds: float) -> bool:
+        """Write a key through a member's HTTP gateway, and return whether that succeeded within `seconds`."""
+        return "header" in _post(address, self.tls, "/v3/kv/put", '{"key": "aw==", "value": "dg=="}', seconds)
 
     def stop(self) -> None:
         """Send SIGTERM to all members, and wait for them to exit."""
@@ -111,9 +122,9 @@ class EtcdNodes(ProcessGroup):
         for node in self._nodes.values():
             node.wait()
 
-    def _start(self, name: str, address: str, peers: dict[str, int]) -> None:
+    def _start(self, name: str, address: str) -> None:
         scheme = "https" if self.tls else "http"
-        urls = {peer: f"{scheme}://127.0.0.1:{port}" for peer, port in peers.items()}
+        urls = {peer: f"{scheme}://127.0.0.1:{port}" for peer, port in self._peers.items()}
         flags: dict[str, object] = {
             "name": name,
             "data-dir": self._directory / name,
@@ -122,6 +133,7 @@ class EtcdNodes(ProcessGroup):
             "listen-peer-urls": urls[name],
             "initial-advertise-peer-urls": urls[name],
             "initial-cluster": ",".join(f"{peer}={url}" for peer, url in urls.items()),
+            "snapshot-count": self.snapshot_entries,
             "logger": "zap",
             "log-level": "error",
         }
@@ -136,11 +148,12 @@ class EtcdNodes(ProcessGroup):
         command = [*_dies_with_parent(), "etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
         self._nodes[address] = Child(name, command, self._directory / f"{name}.stderr")
 
-    def _leader(self) -> str:
+    def leader(self) -> str:
+        """Wait for a leader, and return its address."""
         until = time.monotonic() + START_SECONDS
         while time.monotonic() < until:
             for address in self._nodes:
-                status = _status(address, self.tls)
+                status = _post(address, self.tls, "/v3/maintenance/status")
                 if status.get("leader", "0") == status.get("header", {}).get("member_id"):
                     return address
             time.sleep(0.05)
@@ -153,15 +166,17 @@ def _dies_with_parent() -> tuple[str, ...]:
     return ("setpriv", "--pdeathsig", "KILL") if shutil.which("setpriv") else ()
 
 
-def _status(address: str, tls: TlsFiles | None) -> dict[str, Any]:
-    """Return an etcd member's status, or an empty dict if the member does not respond."""
+def _post(
+    address: str, tls: TlsFiles | None, path: str, body: str = "{}", seconds: float = 1.0
+) -> dict[str, Any]:
+    """Return an etcd member's response, or an empty dict if the member does not respond."""
     connection = (
-        http.client.HTTPConnection(address, timeout=1.0)
+        http.client.HTTPConnection(address, timeout=seconds)
         if tls is None
-        else http.client.HTTPSConnection(address, timeout=1.0, context=tls.client_context())
+        else http.client.HTTPSConnection(address, timeout=seconds, context=tls.client_context())
     )
     try:
-        connection.request("POST", "/v3/maintenance/status", "{}")
+        connection.request("POST", path, body)
         status = json.loads(connection.getresponse().read())
         return status if isinstance(status, dict) else {}
     except (OSError, http.client.HTTPException, ValueError):

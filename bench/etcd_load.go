@@ -24,6 +24,8 @@ type workload struct {
 	Tasks int
 	Size  int
 	Keys  int
+	Rate  int
+	Fills bool
 }
 
 type plan struct {
@@ -40,6 +42,7 @@ type measure struct {
 	P50      float64 `json:"p50_ms"`
 	P99      float64 `json:"p99_ms"`
 	Worst    float64 `json:"worst_ms"`
+	P999     float64 `json:"p999_ms"`
 }
 
 const (
@@ -47,6 +50,8 @@ const (
 	counting
 	closed
 )
+
+const maxTxnOps = 128
 
 func main() {
 	log.SetFlags(0)
@@ -102,6 +107,15 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 			log.Fatalf("a write failed: %v", err)
 		}
 	}
+	for first := 0; load.Fills && first < len(keys); first += maxTxnOps {
+		var puts []clientv3.Op
+		for at := first; at < first+maxTxnOps && at < len(keys); at++ {
+			puts = append(puts, clientv3.OpPut(keys[at], string(value)))
+		}
+		if _, err := client.Txn(context.Background()).Then(puts...).Commit(); err != nil {
+			log.Fatalf("filling the store failed: %v", err)
+		}
+	}
 	call := write
 	if load.Type == "readers" {
 		for _, key := range keys {
@@ -145,6 +159,29 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 			}
 		}(&latencies[number])
 	}
+	var all []float64
+	if load.Type == "rate" {
+		var lock sync.Mutex
+		callOnce := func(due time.Time) {
+			defer callers.Done()
+			call(keys[atomic.AddInt64(&turn, 1)%int64(len(keys))])
+			if atomic.LoadInt32(&state) == counting {
+				lock.Lock()
+				all = append(all, time.Since(due).Seconds()*1e3)
+				lock.Unlock()
+			}
+		}
+		callers.Add(1)
+		go func() {
+			defer callers.Done()
+			for due := time.Now(); atomic.LoadInt32(&state) != closed; time.Sleep(time.Millisecond) {
+				for ; time.Since(due) >= 0; due = due.Add(time.Second / time.Duration(load.Rate)) {
+					callers.Add(1)
+					go callOnce(due)
+				}
+			}
+		}()
+	}
 	time.Sleep(warm)
 	fmt.Println("opened")
 	opened := time.Now()
@@ -154,7 +191,6 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 	took := time.Since(opened).Seconds()
 	fmt.Println("closed")
 	callers.Wait()
-	var all []float64
 	for _, mine := range latencies {
 		all = append(all, mine...)
 	}
@@ -162,16 +198,18 @@ func run(client *clientv3.Client, load workload, warm, counted time.Duration) me
 		log.Fatal("no call was answered in the counted time: ask for longer")
 	}
 	sort.Float64s(all)
-	return measure{name(load), len(all), took, percentile(all, 50), percentile(all, 99), all[len(all)-1]}
+	return measure{name(load), len(all), took, percentile(all, 500), percentile(all, 990), all[len(all)-1], percentile(all, 999)}
 }
 
-// percentile is the smallest value that so many of 100 do not exceed (nearest rank).
-func percentile(ordered []float64, percent int) float64 {
-	return ordered[(len(ordered)*percent+99)/100-1]
+// percentile is the smallest value that so many of 1000 do not exceed (nearest rank).
+func percentile(ordered []float64, permille int) float64 {
+	return ordered[(len(ordered)*permille+999)/1000-1]
 }
 
 func name(load workload) string {
 	switch {
+	case load.Type == "rate":
+		return fmt.Sprintf("%d a second", load.Rate)
 	case load.Type == "readers" && load.Tasks == 1:
 		return "sequential reads"
 	case load.Tasks == 1:

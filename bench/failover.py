@@ -3,9 +3,11 @@
 import asyncio
 import json
 import pathlib
+import shutil
 import statistics
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import datetime
 from random import Random
 
@@ -14,18 +16,21 @@ import msgspec
 
 from bench.cluster import RaftlogNodes
 from bench.command import as_json, command, directory_option, json_option, scratch_directory
+from bench.etcd import EtcdNodes
+from bench.processes import START_SECONDS
 from bench.workload import KEYS, VALUE, percentile
 from bench.writers import Writers
 from raftlog.admin import Operator, Refused, StatusReply
 from raftlog.client import Client
 from raftlog.core.ids import META_GROUP
-from raftlog.core.settings import Settings
+from raftlog.core.settings import MAX_VOTE_SPAN, Settings
 from raftlog.util.clock import SystemClock
 from statemachines.kv import KeyValue
 
 ELECTION_TIMEOUT = Settings().election_timeout / 1e6
 CALLERS = 16
 _POLL_SECONDS = 0.05
+_ETCD_ATTEMPT_SECONDS = 0.1
 
 
 class Outage(msgspec.Struct, frozen=True):
@@ -37,6 +42,8 @@ class Outage(msgspec.Struct, frozen=True):
     """Time from the kill until a follower began a pre-vote; None if no node logged that."""
     election: float | None = None
     """Time from the kill until a new leader was elected."""
+    of_etcd: float | None = None
+    """The outage of etcd in the same round."""
 
 
 class OutageStats(msgspec.Struct, frozen=True):
@@ -53,11 +60,15 @@ class OutageStats(msgspec.Struct, frozen=True):
     acknowledged: int
     failed: int
     """Number of calls that the client gave up on."""
+    etcd: float | None = None
+    share_of_etcd: float | None = None
+    """The median ratio of the two outages in a round."""
 
 
 def summarise(what: str, gaps: list[Outage], writers: Writers) -> OutageStats:
     """Return the statistics of the outages."""
     whole = sorted(gap.whole / ELECTION_TIMEOUT for gap in gaps)
+    shares = [gap.whole / gap.of_etcd for gap in gaps if gap.of_etcd]
 
     def middle(parts: Iterator[float | None]) -> float | None:
         known = [part / ELECTION_TIMEOUT for part in parts if part is not None]
@@ -73,26 +84,47 @@ def summarise(what: str, gaps: list[Outage], writers: Writers) -> OutageStats:
         election=middle(gap.election for gap in gaps),
         acknowledged=len(writers.answers),
         failed=len(writers.failures),
+        etcd=middle(gap.of_etcd for gap in gaps),
+        share_of_etcd=round(statistics.median(shares), 3) if shares else None,
     )
 
 
-async def measure_kills(nodes: RaftlogNodes, logs: pathlib.Path, times: int, random: Random) -> OutageStats:
-    """Kill and restart the leader `times` times under load, and return the statistics of the outages."""
+async def measure_kills(
+    nodes: RaftlogNodes, logs: pathlib.Path, times: int, random: Random, peer: EtcdNodes | None = None
+) -> OutageStats:
+    """Kill and restart the leader `times` times under load, and return the statistics of the outages.
+
+    With `peer`, etcd's leader is killed in each round too.
+    """
     gaps: list[Outage] = []
     async with Operator() as operator, Client(nodes.addresses) as client:
         async with _writers(client) as writers:
             for _ in range(times):
                 leader = await _healthy_leader(operator, nodes)
-                # Kill at a random phase of the heartbeat and election timers.
-                await asyncio.sleep(random.random())
+                # A restarted node does not vote at first. Kill at a random phase of the timers.
+                await asyncio.sleep(MAX_VOTE_SPAN / 1e6 + random.random())
                 killed, wall = time.monotonic(), time.time()
-                nodes.kill_node(leader)
+                await asyncio.to_thread(nodes.kill_node, leader)
                 # Skip acknowledgements that the old leader sent just before it died.
                 again = await writers.first_answer_after(killed + ELECTION_TIMEOUT / 2)
                 asked, led = _election_times(logs, wall)
-                gaps.append(Outage(writers.longest_gap(killed, again), asked, led))
+                of_etcd = None if peer is None else await asyncio.to_thread(_kill_etcd_leader, peer)
+                gaps.append(Outage(writers.longest_gap(killed, again), asked, led, of_etcd))
                 nodes.restart(leader)
         return summarise("the leader is killed", gaps, writers)
+
+
+def _kill_etcd_leader(nodes: EtcdNodes) -> float:
+    """Return the seconds until a write succeeds again. The short timeout gives etcd its best case."""
+    leader, killed = nodes.leader(), time.monotonic()
+    survivor = next(address for address in nodes.addresses if address != leader)
+    nodes.kill_node(leader)
+    while not nodes.try_put(survivor, _ETCD_ATTEMPT_SECONDS):
+        if time.monotonic() > killed + START_SECONDS:
+            raise click.ClickException(f"etcd accepted no write within {_ETCD_ATTEMPT_SECONDS} s")
+    pause = time.monotonic() - killed
+    nodes.restart(leader)
+    return pause
 
 
 async def measure_transfers(nodes: RaftlogNodes, times: int) -> OutageStats:
@@ -155,14 +187,22 @@ def _election_times(logs: pathlib.Path, since: float) -> tuple[float | None, flo
 @click.option(
     "--transfer", is_flag=True, help="Have the leader hand over every second instead of killing it."
 )
+@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@click.option("--etcd", is_flag=True, help="Also kill the leader of an etcd cluster in each round.")
 @directory_option
 @json_option
-def main(*, times: int, transfer: bool, place: pathlib.Path | None, wants_json: bool) -> None:
+def main(
+    *, times: int, transfer: bool, direct: bool, etcd: bool, place: pathlib.Path | None, wants_json: bool
+) -> None:
     """Measure write outages during leader changes, on three local nodes with default settings and 16 callers."""
-    with scratch_directory(place) as home, RaftlogNodes(home, flags=("--log-json",)) as nodes:
+    if etcd and not shutil.which("etcd"):
+        raise click.ClickException("etcd is not installed: apt install etcd-server")
+    flags = ("--log-json", *(("--direct-port", "0") if direct else ()))
+    with scratch_directory(place) as home, RaftlogNodes(home, flags=flags) as nodes, ExitStack() as stack:
+        peer = stack.enter_context(EtcdNodes(stack.enter_context(scratch_directory(place)))) if etcd else None
         random = Random(SystemClock().entropy())
         report = asyncio.run(
-            measure_transfers(nodes, times) if transfer else measure_kills(nodes, home, times, random)
+            measure_transfers(nodes, times) if transfer else measure_kills(nodes, home, times, random, peer)
         )
     if wants_json:
         click.echo(as_json(report))
@@ -175,6 +215,10 @@ def main(*, times: int, transfer: bool, place: pathlib.Path | None, wants_json: 
     if report.detection is not None and report.election is not None:
         click.echo(
             f"  at the median a follower asks for votes after {report.detection:.2f}, leads after {report.election:.2f}"
+        )
+    if report.share_of_etcd is not None:
+        click.echo(
+            f"  etcd: median {report.etcd:.2f}; raftlog's outage is {report.share_of_etcd:.3f} of that"
         )
     click.echo(f"  {report.acknowledged} writes acknowledged, {report.failed} calls failed")
 

@@ -23,6 +23,7 @@ from raftlog.util.units import parse_duration
 
 _DEVICE = "delay"
 _MTU = 9000
+_IDLE_SECONDS = 0.02
 _ROUTES = f"""
 link set lo up
 link set {_DEVICE} mtu {_MTU} txqueuelen 10000 up
@@ -33,13 +34,13 @@ rule del pref 0
 """
 
 
-def reflect(tun: int, delay: float, child: int) -> None:
+def reflect(tun: int, delay: float, child: subprocess.Popen[bytes]) -> None:
     """Write each packet from `tun` back after `delay` seconds, until the process `child` exits."""
-    packets, exited = deque[tuple[float, bytes]](), os.pidfd_open(child)
+    packets = deque[tuple[float, bytes]]()
     while True:
-        timeout = max(packets[0][0] - time.monotonic(), 0.0) if packets else None
-        readable, _, _ = select.select([tun, exited], [], [], timeout)
-        if exited in readable:
+        timeout = max(packets[0][0] - time.monotonic(), 0.0) if packets else _IDLE_SECONDS
+        readable, _, _ = select.select([tun], [], [], timeout)
+        if not (readable or packets) and child.poll() is not None:
             return
         now = time.monotonic()
         if readable:
@@ -64,7 +65,7 @@ def _run_in_namespace(round_trip: str, *benchmark: str) -> None:
         with suppress(PermissionError):  # a wire does not wait for a processor
             os.nice(-20)
             os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(1))
-        reflect(tun, float(round_trip) / 2, child.pid)
+        reflect(tun, float(round_trip) / 2, child)
     sys.exit(child.returncode)
 
 

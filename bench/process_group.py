@@ -63,6 +63,10 @@ class ProcessGroup:
         for node in self._nodes.values():
             node.__exit__()
 
+    def kill_node(self, address: str) -> None:
+        """Kill one node."""
+        self._nodes[address].kill()
+
     def _leader_first(self, leader: str) -> tuple[str, ...]:
         return leader, *(address for address in self._nodes if address != leader)
 

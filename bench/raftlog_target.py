@@ -17,8 +17,9 @@ class RaftlogTarget:
         follow: bool = True,
         level: Level = Level.LINEARIZABLE,
         tls: TlsFiles | None = None,
+        machine: str | None = None,
     ) -> None:
-        self._client = Client(addresses, follow=follow, level=level, tls=tls)
+        self._client = Client(addresses, follow=follow, level=level, tls=tls, machine=machine)
         self._call = self._client.call
 
     async def open(self) -> None:

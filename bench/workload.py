@@ -14,6 +14,8 @@ VALUE = bytes(range(128))
 
 KEYS = tuple(f"bench/{number:06d}" for number in range(10_000))
 """The keys that writes overwrite round-robin, so that the store's size stays constant."""
+_FILL_BATCH = 2000
+_TICK_SECONDS = 0.001
 
 
 class Target(Protocol):
@@ -106,7 +108,26 @@ class Transactions(msgspec.Struct, frozen=True, tag="transactions"):
         return f"{self.tasks} transactions"
 
 
-Workload = Callers | Bulk | Readers | Transactions
+class FixedRate(msgspec.Struct, frozen=True, tag="rate"):
+    """A workload that starts writes on a schedule, however long they take, so that a pause delays many writes.
+
+    A write's latency counts from its scheduled time.
+    """
+
+    rate: int
+    """Writes per second."""
+    size: int = len(VALUE)
+    keys: int = len(KEYS)
+    fills: bool = False
+    """Whether all keys are written beforehand."""
+
+    @property
+    def name(self) -> str:
+        """The label in the results table."""
+        return f"{self.rate} a second"
+
+
+Workload = Callers | Bulk | Readers | Transactions | FixedRate
 
 STANDARD: tuple[Workload, ...] = (Callers(1), Callers(64), Callers(512), Bulk(4, 512))
 """The default write workloads."""
@@ -132,6 +153,7 @@ class Measurement(msgspec.Struct, frozen=True):
     p50_ms: float
     p99_ms: float
     worst_ms: float
+    p999_ms: float = 0.0
 
     @property
     def rate(self) -> float:
@@ -139,20 +161,32 @@ class Measurement(msgspec.Struct, frozen=True):
         return self.commands / self.seconds
 
 
-async def run(workload: Workload, target: Target, span: Span, window: "Window | None" = None) -> Measurement:
+async def run(
+    workload: Workload,
+    target: Target,
+    span: Span,
+    window: "Window | None" = None,
+    *,
+    during: Callable[[], Awaitable[None]] | None = None,
+) -> Measurement:
     """Run a workload on `target`, and return the measurement. A failed call invalidates the run, so its error
-    propagates.
+    propagates. The measurement lasts at least until `during` has returned.
     """
     window = window or Window()
     call, per_call = _call(workload, target)
-    if isinstance(workload, Readers | Transactions):
-        await target.put_many([(key, value_of(workload.size)) for key in keys_of(workload.keys)])
+    if isinstance(workload, Readers | Transactions) or (isinstance(workload, FixedRate) and workload.fills):
+        keys, value = keys_of(workload.keys), value_of(workload.size)
+        for first in range(0, len(keys), _FILL_BATCH):
+            await target.put_many([(key, value) for key in keys[first : first + _FILL_BATCH]])
     async with asyncio.TaskGroup() as callers:
-        for _ in range(workload.tasks):
-            callers.create_task(_call_repeatedly(call, window))
+        if isinstance(workload, FixedRate):
+            callers.create_task(_call_on_schedule(call, window, workload.rate, callers))
+        else:
+            for _ in range(workload.tasks):
+                callers.create_task(_call_repeatedly(call, window))
         await asyncio.sleep(span.warm)
         window.open()
-        await asyncio.sleep(span.seconds)
+        await asyncio.gather(asyncio.sleep(span.seconds), *([] if during is None else [during()]))
         while not window.has_responses:  # noqa: ASYNC110 - an event would cost something at every answer
             await asyncio.sleep(span.seconds)
         window.close()
@@ -206,6 +240,7 @@ class Window:
             p50_ms=percentile(ordered, 50) * 1e3,
             p99_ms=percentile(ordered, 99) * 1e3,
             worst_ms=ordered[-1] * 1e3,
+            p999_ms=percentile(ordered, 999, of=1000) * 1e3,
         )
 
 
@@ -213,9 +248,9 @@ class NoResponses(Exception):
     """No call completed during a run, so the run has no result."""
 
 
-def percentile(ordered: Sequence[float], percent: int) -> float:
+def percentile(ordered: Sequence[float], percent: int, of: int = 100) -> float:
     """Return the nearest-rank percentile of `ordered`, which must be sorted and not empty."""
-    return ordered[max(0, -(-len(ordered) * percent // 100) - 1)]
+    return ordered[max(0, -(-len(ordered) * percent // of) - 1)]
 
 
 async def _call_repeatedly(call: Callable[[], Awaitable[None]], window: Window) -> None:
@@ -225,9 +260,24 @@ async def _call_repeatedly(call: Callable[[], Awaitable[None]], window: Window) 
         window.record_response(began_at)
 
 
+async def _call_on_schedule(
+    call: Callable[[], Awaitable[None]], window: Window, rate: int, callers: asyncio.TaskGroup
+) -> None:
+    async def call_once(due: float) -> None:
+        await call()
+        window.record_response(due)
+
+    due = time.perf_counter()
+    while not window.closed:
+        while due <= time.perf_counter():
+            callers.create_task(call_once(due))
+            due += 1 / rate
+        await asyncio.sleep(_TICK_SECONDS)
+
+
 def _call(workload: Workload, target: Target) -> tuple[Callable[[], Awaitable[None]], int]:
     match workload:
-        case Callers(size=size, keys=keys):
+        case Callers(size=size, keys=keys) | FixedRate(size=size, keys=keys):
             return _single(target, keys_of(keys), value_of(size)), 1
         case Bulk(batch=batch):
             return _batch(target, batch), batch

@@ -15,7 +15,7 @@ Proceed = Callable[[Mapping[int, Result]], None]
 """Queues a batch, except for the commands that have an error reply, by position."""
 
 _RETRY: Micros = 1_000
-FULL = refusal(Kind.FAILED, "busy: too many commands wait here already; try again", retry_after=100_000)
+_FULL = refusal(Kind.FAILED, "busy: too many commands wait here already; try again", retry_after=100_000)
 
 
 class _HeldBatch(QueryCaller):
@@ -62,6 +62,9 @@ class CommandGate:
         self._held: dict[_HeldBatch, None] = {}
         self._due: deque[tuple[_HeldBatch, Callable[[], object] | None]] = deque()
 
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
     def hold(
         self,
         commands: Sequence[Command],
@@ -81,7 +84,7 @@ class CommandGate:
             proceed(batch.retries_except(None))
             return True
         if self._held and self.size + batch_size(commands) > self._max_bytes:
-            proceed(dict.fromkeys(range(len(commands)), FULL))
+            proceed(dict.fromkeys(range(len(commands)), _FULL))
             return True
         self._held[batch] = None
         self.size += batch_size(commands)

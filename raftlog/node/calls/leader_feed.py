@@ -12,7 +12,6 @@ from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.command_gate import CommandGate
-from raftlog.node.calls.dry_runs import DryRuns
 from raftlog.node.context import GroupContext
 
 
@@ -31,7 +30,6 @@ class LeaderFeed:
         self.view.monotonic = lambda: context.clock.monotonic() / 1e6
         self.view.propose_now = context.schedule_run
         self.gate = CommandGate(max_hold / 1e6, max_bytes, self.notify_soon)
-        self.dry_runs = DryRuns(apply_queue, max_bytes, self.notify_soon)
         self.elected_at: Micros = 0
         self.has_changes = False
         """Whether the state machine has yet to be notified."""
@@ -61,17 +59,6 @@ class LeaderFeed:
             if self.view.on_change is not None:
                 self.view.on_change()
             self.gate.admit_due()
-            self.dry_runs.advance()
-
-    @property
-    def held_bytes(self) -> int:
-        """The size of the commands that wait for a dry run or for their admission."""
-        return self.dry_runs.size + self.gate.size
-
-    def release_all(self, reply: Result | None = None) -> None:
-        """Let all held commands proceed, or answer them with an error reply."""
-        self.gate.release_all(reply)
-        self.dry_runs.release_all(reply)
 
     def notify_soon(self) -> None:
         """Make the replica's next run call `notify`."""

@@ -110,7 +110,7 @@ class ProposalQueue:
 
     def __bool__(self) -> bool:
         """Return whether any command waits for its result."""
-        return bool(self._queue or self._proposals or self._forwards or self.feed.held_bytes)
+        return bool(self._queue or self._proposals or self._forwards or self.feed.gate)
 
     @property
     def has_queued(self) -> bool:
@@ -130,7 +130,7 @@ class ProposalQueue:
     @property
     def queues(self) -> Mapping[str, int]:
         """The bytes of queued commands and of forwarded commands, by queue name."""
-        return {"commands": self._queue.size + self.feed.held_bytes, "forwards": self._forwards.size}
+        return {"commands": self._queue.size + self.feed.gate.size, "forwards": self._forwards.size}
 
     @property
     def deadline(self) -> Micros | None:
@@ -149,32 +149,17 @@ class ProposalQueue:
         if self._applier.outbox.full and (pushed_back := self.handlers.rejections(commands)):
             _submit_accepted(pushed_back, commands, done, partial(self.submit, origin=origin))
             return
-        if (query_of := self.feed.view.dry_run_of) is not None and self._raft.leads:
-            proceed = partial(self._resume, self._admit, commands, done, origin)
-            if self.feed.dry_runs.hold(commands, query_of, proceed):
-                return
-        self._admit(commands, done, origin, size)
-
-    def _admit(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         if (admission_of := self.feed.view.admission_of) is not None and self._raft.leads:
-            proceed = partial(self._resume, self._enqueue, commands, done, origin)
+            proceed = partial(self._submit_admitted, commands, done, origin)
             if self.feed.gate.hold(commands, admission_of, proceed, is_forwarded=origin is not None):
                 return
         self._enqueue(commands, done, origin, size)
 
-    def _resume(
-        self,
-        next_stage: Callable[[Sequence[Command], Done, NodeId | None, int], None],
-        commands: Sequence[Command],
-        done: Done,
-        origin: NodeId | None,
-        rejections: Mapping[int, Result],
+    def _submit_admitted(
+        self, commands: Sequence[Command], done: Done, origin: NodeId | None, rejections: Mapping[int, Result]
     ) -> None:
-        """Pass the commands that were held back on to `next_stage`, except for the `rejections`."""
-
         def enqueue(accepted: Sequence[Command], done: Done) -> None:
-            next_stage(accepted, done, origin, batch_size(accepted))
-            self._context.schedule_run()
+            self._enqueue(accepted, done, origin, batch_size(accepted))
 
         if len(rejections) < len(commands):  # the membership may have changed during the wait
             rejections = {**self._command_versions.rejections(commands), **rejections}
@@ -401,7 +386,7 @@ class ProposalQueue:
         self._was_leading = not self._was_leading
         self.feed.elected_at = now
         if not self._was_leading:
-            self.feed.release_all()
+            self.feed.gate.release_all()
         if self._was_leading or not self._transfer.handed_over:
             self._abandon_proposals(LOST)
         elif self._proposals:
@@ -413,14 +398,10 @@ class ProposalQueue:
             self._abandon_proposals(LOST)
         self._forwards.expire_overdue(now, self._raft.leader)
 
-    def abandon_forwards(self) -> None:
-        """Report the outcome of all forwarded commands as unknown."""
-        self._forwards.abandon()
-
     def close(self, reason: str, retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         rejection = self._errors.rejected(f"{reason}; the command was not proposed", retry_after)
-        self.feed.release_all(rejection)
+        self.feed.gate.release_all(rejection)
         while self._queue:
             for batch in self._queue.pop_batches(self._limits.queue):
                 batch.reject(rejection)
