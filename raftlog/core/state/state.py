@@ -17,6 +17,7 @@ from random import Random
 from typing import Any
 
 import msgspec
+import xxhash
 
 from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest, Unreproduced
 from raftlog.core.entry import Entry, EntryKind, create_entry
@@ -349,10 +350,7 @@ class State:
 
     def succession_key(self, node: NodeId) -> tuple[int, int]:
         """Return a key that orders the successors of a lost leader, the best first. The order differs by group."""
-        ids = self.membership.ids
-        return -self.ranks.get(node, 0), (ids.index(node) - self.group) % len(ids) if node in ids else len(
-            ids
-        )
+        return -self.ranks.get(node, 0), xxhash.xxh3_64_intdigest(b"%d %d" % (self.group, node))
 
     def election_deadline(self, *, leader: NodeId | None = None) -> Micros:
         """Return a randomized time at which to campaign: an election timeout from now, plus jitter.
