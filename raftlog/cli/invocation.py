@@ -105,7 +105,10 @@ class Invocation:
             if (name := choose_machine(client, self.machine, machine.name)) is not None:
                 yield client.machine(name)
             elif others := ", ".join(sorted(first_classes - {machine.name})):
-                raise CommandFailed(f"this cluster runs {others}, not {machine.name}; nothing was done")
+                raise CommandFailed(
+                    f"this cluster runs {others}, not {machine.name}; nothing was done. This command works with a "
+                    f'subclass that sets name = "{machine.name}"'
+                )
             else:
                 yield client
 

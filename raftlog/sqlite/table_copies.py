@@ -9,7 +9,7 @@ import re
 import sqlite3
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import groupby, product
 from typing import NamedTuple
 
 from raftlog.sqlite.sql_text import quoted
@@ -27,6 +27,7 @@ _SAMPLE_ROWS = 100
 _SAMPLE_BYTES = 64
 _DISTINCTIVE_COLUMNS = 3
 _DISTINCTIVE_ROWS = 10
+_DISTINCTIVE_TEXTS = 3
 _INTERNAL = ("sqlite_", "raftlog_")
 
 
@@ -77,7 +78,12 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
     referenced = keys[0].parent_columns
     for name in tables:
         is_named, is_filled = _is_named_after(name.lower(), table), name.lower() in filled
-        if name == original or not (is_named or is_filled or name in younger):
+        if name == original:
+            continue
+        if not (is_named or is_filled or name in younger):
+            is_alike = name not in children and _has_same_shape(run, original, name)
+            if is_alike and _has_same_column(run, original, name, is_younger=False):
+                copies.append(TableCopy(name, is_successor=False))
             continue
         has_same_rows = partial(_has_same_rows, run, referenced, original, name)
         if is_named and _share_most_columns(run, original, name):
@@ -98,7 +104,9 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
             is_copy = (is_suspect and _has_same_keys(run, referenced, original, name)) or has_same_rows(
                 by_key=_has_same_shape(run, original, name)
             )
-        if is_copy or (name not in children and not is_filled and _has_same_column(run, original, name)):
+        if is_copy or (
+            name not in children and not is_filled and _has_same_column(run, original, name, is_younger=True)
+        ):
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
 
@@ -158,13 +166,13 @@ def _has_same_keys(run: Run, referenced: Sequence[str], original: str, copy: str
     return not _any_child(run, as_child, f"not {_has_parent(as_child, original)}")
 
 
-def _has_same_column(run: Run, original: str, copy: str) -> bool:
-    """Return whether two tables have as many rows, and the same varying texts in a column, whatever their keys.
+def _has_same_column(run: Run, original: str, copy: str, *, is_younger: bool) -> bool:
+    """Return whether two tables share most texts of a column, whatever their keys.
 
-    A table that a trigger mentions is a history, and no copy.
+    A table without a key cannot succeed the original, and a table that a trigger mentions is a history.
     """
 
-    def samples(table: str) -> Iterator[tuple[object, ...]]:
+    def samples(table: str) -> Iterator[set[object]]:
         for column in map(quoted, _columns(run, table)):
             # Unrelated tables that were filled together agree in their dates.
             texts = run(
@@ -172,14 +180,21 @@ def _has_same_column(run: Run, original: str, copy: str) -> bool:
                 f"where typeof({column}) = 'text' and {column} not like '____-__-__%' order by 1 limit {_SAMPLE_ROWS}"
             ).fetchall()
             if 2 * len(set(texts)) > len(texts):
-                yield tuple(texts)
+                yield set(texts)
 
-    fills_by_trigger = "select 1 from sqlite_schema where type = 'trigger' and instr(lower(sql), lower({}))"
-    if not _primary_key(run, copy) or _count(run, original) != _count(run, copy):
+    if not (
+        _primary_key(run, copy) or any(_is_unique(run, copy, [column]) for column in _columns(run, copy))
+    ):
         return False
-    if run(fills_by_trigger.format(quoted(copy, "'"))).fetchall():
+    fewer, more = sorted((_count(run, original), _count(run, copy)))
+    triggers = "select 1 from sqlite_schema where type = 'trigger' and instr(lower(sql), lower({}))"
+    if 2 * fewer <= more or run(triggers.format(quoted(copy, "'"))).fetchall():
         return False
-    return not set(samples(original)).isdisjoint(samples(copy))
+    enough = 1 if is_younger and fewer == more else _DISTINCTIVE_TEXTS
+    return any(
+        len(old & new) >= enough and 2 * len(old & new) > len(old | new)
+        for old, new in product(samples(original), samples(copy))
+    )
 
 
 def _is_trivial(run: Run, table: str) -> bool:

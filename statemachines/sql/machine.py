@@ -66,7 +66,7 @@ _MAX_EXPLAINED = 5
 _TRANSACTIONS_LEVEL = 5
 """The feature level that introduces interactive transactions and change data capture."""
 _ONCE_LEVEL = 9
-"""The feature level from which nodes recognize an interactive transaction that they have applied."""
+"""The feature level from which nodes recognize an interactive transaction that they have applied, and try writes."""
 _IN_ORDER_LEVEL = 4
 """The feature level from which scripts run in order, and rebuilding a table keeps the rows that refer to it."""
 _DROP_CASCADES_LEVEL = 7
@@ -341,7 +341,9 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
-        view.dry_run_of = dry_run_of
+        view.dry_run_of = lambda command: (
+            dry_run_of(command) if (view.feature_level() or 0) >= _ONCE_LEVEL else None
+        )
         # The first transaction must know of the commands that are queued before it.
         if self._database is not None:
             self._database.kept = OpenTransactions(self._database, view)
@@ -365,6 +367,8 @@ class Sql(LinkedTables):
             return super().apply(b"", context)  # fail exactly as a node of an older release does
         if not isinstance(commit := decode_call(command), Commit):
             return super().apply(command, context)
+        if commit.transaction.purpose == "fail" and context.level >= _ONCE_LEVEL:
+            return _commit_error("".join(step.sql for step in commit.steps), statement=0)
         # This is not part of `transact`, which runs again whenever SQLite has rolled back earlier commands.
         is_remembered = context.level >= _ONCE_LEVEL and commit.is_interactive
         result = (
@@ -396,7 +400,9 @@ class Sql(LinkedTables):
     def query(self, query: bytes) -> Result:
         """Run a query. Transaction queries skip the read-only wrapper, because their dry runs may write."""
         if query.startswith(QUERY_PREFIX):
-            return Result(Kind.OK, self._why_too_large(query.removeprefix(QUERY_PREFIX)).encode())
+            reason = self._why_too_large(query.removeprefix(QUERY_PREFIX))
+            failure = Commit(Transaction(0, 0, purpose="fail"), [Step(reason)])
+            return Result(Kind.OK, msgspec.msgpack.encode(failure) if reason else b"")
         try:
             name = _decode_call_name(query).name
         except (ValueError, RecursionError):
@@ -526,8 +532,8 @@ class Sql(LinkedTables):
             raise SqlError(str(error), number) from error
 
 
-def _commit_error(reason: str) -> Result:
-    return Result(Kind.ERROR, msgspec.msgpack.encode((SqlError.__name__, reason, -1)))
+def _commit_error(reason: str, statement: int = -1) -> Result:
+    return Result(Kind.ERROR, msgspec.msgpack.encode((SqlError.__name__, reason, statement)))
 
 
 def _as_confirmed(read: Callable[[], Result]) -> Result:

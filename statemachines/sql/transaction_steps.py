@@ -58,9 +58,10 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True):
     """The `Database.TRANSACTION_PRAGMAS` that are on at the first statement. Ignored below feature level 7."""
     limit_factor: int = 1
     """The number by which the limits on steps and growth are multiplied. Ignored below feature level 7."""
-    purpose: Literal["commit", "repeat", "lock", "share", "release"] = "commit"
+    purpose: Literal["commit", "repeat", "lock", "share", "release", "fail"] = "commit"
     """Why `Sql.transact` is called. `repeat` marks a commit that may have been applied (feature level 9).
 
+    `fail` replaces a write that the leader has rejected, and has the reason in place of a statement.
     The other values belong to calls without statements, which use the leader's write lock through a follower.
     """
     max_wait: float | None = None

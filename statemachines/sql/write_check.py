@@ -41,7 +41,7 @@ def why_too_large(db: Database, transaction: Transaction, steps: Sequence[Step])
             if db.is_on_trial(trial):  # the command itself reports any other error
                 db.run_trial(trial, partial(runner.run, number, step), limits_files=True)
     except TooMuchTemporaryData as error:
-        return str(error)
+        return f"{error}. None of the request's statements was applied"
     finally:
         db.end_trial()
     return ""

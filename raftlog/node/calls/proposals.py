@@ -27,6 +27,7 @@ from raftlog.node.calls.batches import (
     split_into_batches,
 )
 from raftlog.node.calls.command_versions import CommandVersions
+from raftlog.node.calls.dry_runs import DryRuns
 from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
 from raftlog.node.calls.handler_gate import HandlerGate
@@ -93,6 +94,7 @@ class ProposalQueue:
             context, raft, apply_queue, int((FORWARD_TIMEOUT - 0.5) * settings.election_timeout), limits.queue
         )
         self.feed.view.submit = self._submit_own
+        self._dry_runs = DryRuns(apply_queue, context.schedule_run)
         self._applier = apply_queue.applier
         self.handlers = HandlerGate(
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
@@ -110,7 +112,7 @@ class ProposalQueue:
 
     def __bool__(self) -> bool:
         """Return whether any command waits for its result."""
-        return bool(self._queue or self._proposals or self._forwards or self.feed.gate)
+        return bool(self._queue or self._proposals or self._forwards or self.feed.gate or self._dry_runs.size)
 
     @property
     def has_queued(self) -> bool:
@@ -130,7 +132,10 @@ class ProposalQueue:
     @property
     def queues(self) -> Mapping[str, int]:
         """The bytes of queued commands and of forwarded commands, by queue name."""
-        return {"commands": self._queue.size + self.feed.gate.size, "forwards": self._forwards.size}
+        return {
+            "commands": self._queue.size + self.feed.gate.size + self._dry_runs.size,
+            "forwards": self._forwards.size,
+        }
 
     @property
     def deadline(self) -> Micros | None:
@@ -173,6 +178,22 @@ class ProposalQueue:
     def _enqueue(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         if self.feed.view.on_change is not None:
             done = self.feed.track(commands, done)
+        if (query_of := self.feed.view.dry_run_of) is not None and self._raft.leads:
+            if self._dry_runs.size >= self._limits.queue:
+                done([self._errors.busy("too many commands wait for their dry runs")] * len(commands))
+                return
+            if self._dry_runs.hold(commands, query_of, partial(self._put_tried, done, origin)):
+                return
+        self._put(commands, done, origin, size)
+
+    def _put_tried(self, done: Done, origin: NodeId | None, commands: Sequence[Command]) -> None:
+        def put(accepted: Sequence[Command], done: Done) -> None:
+            self._put(accepted, done, origin, batch_size(accepted))
+
+        # The membership may have changed during the wait.
+        _submit_accepted(self._command_versions.rejections(commands), commands, done, put)
+
+    def _put(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         parts = split_into_batches(commands, size, done, origin, self._limits.entry_target)
         if not self._queue.put(parts):
             done([self._errors.busy("too many commands wait here already")] * len(commands))
@@ -241,6 +262,8 @@ class ProposalQueue:
         """
         queue, target = self._queue, self._limits.entry_target
         self._held_back_until = None
+        if self._dry_runs.size and not self._apply_queue.running:
+            self._dry_runs.advance(is_settled=not (queue or self._proposals))
         if not queue.size:
             return
         self._command_versions.recheck(queue)
@@ -386,6 +409,7 @@ class ProposalQueue:
         self._was_leading = not self._was_leading
         self.feed.elected_at = now
         if not self._was_leading:
+            self._dry_runs.release_all()
             self.feed.gate.release_all()
         if self._was_leading or not self._transfer.handed_over:
             self._abandon_proposals(LOST)
@@ -398,10 +422,15 @@ class ProposalQueue:
             self._abandon_proposals(LOST)
         self._forwards.expire_overdue(now, self._raft.leader)
 
+    def abandon_forwards(self) -> None:
+        """Report the outcome of all forwarded commands as unknown."""
+        self._forwards.abandon()
+
     def close(self, reason: str, retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         rejection = self._errors.rejected(f"{reason}; the command was not proposed", retry_after)
         self.feed.gate.release_all(rejection)
+        self._dry_runs.release_all()
         while self._queue:
             for batch in self._queue.pop_batches(self._limits.queue):
                 batch.reject(rejection)

@@ -118,6 +118,8 @@ def run_autocommit(
             on_counters(answers[1])
         return _raise_if_failed(answers[0])
     except SqlError as error:
+        if error.statement >= 0:  # the leader's dry run has failed, and not a check at the commit
+            raise sqlite3.OperationalError(error.reason) from None
         advice = (
             ""
             if foreign_keys

@@ -84,6 +84,10 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
         "create table backup as select id, name as label from person",
         "create table stash as select id, upper(name) as label from main.[Person]",
         CHANGED,
+        (
+            "insert into person values (3, 'cy'), (4, 'di'); create table humans (uid unique, label);"
+            "insert into humans values ('x', 'ann'), ('y', 'ben'), ('z', 'di')"
+        ),
         "create table humans (uid text primary key, label); insert into humans values ('x', 'Ben'), ('y', 'Ann')",
         (
             "alter table person add age; create table stash (id integer primary key, name, age);"
@@ -174,6 +178,15 @@ def test_a_copy_may_be_older_than_its_original(client, run):
     with pytest.raises((sqlite3.IntegrityError, SqlError), match="saved looks like a copy of person"):
         run("insert into saved select * from person; drop table person")
     assert references(client) == 3
+
+
+def test_an_older_table_with_the_same_columns_and_texts_is_a_copy(client, run):
+    for table in ("cities", "town"):
+        run(f"create table {table} (id integer primary key, name, size)")
+        run(f"insert into {table} (name) values ('Bern'), ('Graz'), ('Lyon')")
+    run("create table street (town references town on delete cascade); insert into street values (1)")
+    with pytest.raises((sqlite3.IntegrityError, SqlError), match="cities looks like a copy of town"):
+        run("drop table town")
 
 
 def test_a_rebuild_that_swaps_the_names_deletes_nothing(client, run):

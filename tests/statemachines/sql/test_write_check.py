@@ -1,16 +1,17 @@
 """The leader rejects a write whose temporary files are too large, before the write enters the log."""
 
 import asyncio
+import sqlite3
 
 import pytest
 
-from raftlog import CallFailed
-from statemachines.sql import Sql, Statement
+from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
 from statemachines.sql.write_check import dry_run_of
 from tests.raftlog.sqlite.test_query_watch import SORT, encode_call, needs_proc
-from tests.statemachines.sql.in_process_client import LocalClient, connect
-from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at
+from tests.statemachines.sql.in_process_client import LocalClient
+from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at, driver
+from tests.statemachines.sql.test_write_admission import virtual_clock as virtual_clock
 from tests.support.cluster import cluster_test
 
 HUGE = f"insert into t {SORT}"
@@ -31,9 +32,9 @@ HUGE = f"insert into t {SORT}"
 def test_the_dry_run_names_the_limit_and_changes_nothing(tmp_path, call):
     client = LocalClient(tmp_path, replicas=1)
     client.machine.db.max_query_temp_bytes = 1 << 20
-    connect(client).executescript("create table t (n, content); insert into t values (1, null)")
+    client.call(Sql.load, "create table t (n, content); insert into t values (1, null)")
     assert b"bytes of temporary files" in client.machine.query(dry_run_of(encode_call(*call))).body
-    assert connect(client).execute("select n, name from t, sqlite_schema").fetchall() == [(1, "t")]
+    assert client.call(Sql.select, [Statement("select n, name from t, sqlite_schema")])[0].rows == [[1, "t"]]
 
 
 def test_plain_writes_and_interactive_commits_are_not_tried():
@@ -43,7 +44,12 @@ def test_plain_writes_and_interactive_commits_are_not_tried():
 
 class Strict(Sql):
     def _why_too_large(self, command):
-        return "too large" if b"huge" in command else super()._why_too_large(command)
+        has_rows = self.db.query(lambda: self.db.execute("select 1 from t").fetchall())
+        return (
+            "too large"
+            if b"huge" in command or (b"grows" in command and has_rows)
+            else super()._why_too_large(command)
+        )
 
 
 @PLACES
@@ -56,7 +62,35 @@ async def test_commands_keep_their_order_around_a_rejected_write(world, place):
             *(client.call(Sql.execute, [Statement(sql, [who])]) for sql, who in writes),
             return_exceptions=True,
         )
-        assert isinstance(results[2], CallFailed)
+        assert isinstance(results[2], SqlError)
         assert "too large" in str(results[2])
         [found] = await client.call(Sql.select, [Statement("select who from t order by id")])
         assert found.rows == [["a"], ["b"], ["a"], ["c"]]
+
+
+GROWS = "insert into t (who) select 'grows'"
+
+
+@PLACES
+@cluster_test(machine=Strict)
+async def test_a_repeated_write_gets_its_first_result(world, place):
+    async with client_at(world, place, "a") as client:
+        keyed = client.options(idempotency_key="k")
+        assert await keyed.call(Sql.execute, [Statement(GROWS)]) == await keyed.call(
+            Sql.execute, [Statement(GROWS)]
+        )
+        with pytest.raises(sqlite3.OperationalError, match="too large"):
+            await driver(client, autocommit=True)(GROWS)
+
+
+@PLACES
+@cluster_test(machine=Strict)
+async def test_a_write_is_tried_after_the_commit_that_it_waited_for(world, place):
+    async with client_at(world, place, "a") as a, client_at(world, place, "b") as b:
+        holder = driver(a)
+        await holder(INSERT, "holder")
+        write = asyncio.create_task(b.call(Sql.execute, [Statement(GROWS)]))
+        await asyncio.sleep(0.5)
+        await holder("commit")
+        with pytest.raises(SqlError, match="too large"):
+            await write
