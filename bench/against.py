@@ -11,8 +11,9 @@ import uvloop
 from bench.cluster import RaftlogNodes
 from bench.command import command, directory_option, json_option, print_result, scratch_directory, table
 from bench.figures import Range, range_of
-from bench.interleaving import run_interleaved, speed_ratio
+from bench.interleaving import Sample, run_interleaved, speed_ratio
 from bench.raftlog_target import RaftlogTarget
+from bench.system_run import measure_workloads
 from bench.workload import READS, STANDARD, Span, Workload
 from raftlog import BlockingClient
 from statemachines.kv import HistoryLimits, KeyValue
@@ -31,7 +32,7 @@ class Comparison(msgspec.Struct, frozen=True):
     speed: Range
     """Speed ratio; above 1, this checkout is faster."""
     work: Range
-    """Ratio of the nodes' CPU time per call; below 1, this checkout is cheaper."""
+    """Ratio of the nodes' or the clients' CPU time per call; below 1, this checkout is cheaper."""
 
 
 async def compare(
@@ -47,20 +48,31 @@ async def compare(
             stack.push_async_callback(client.close)
             targets.append((client, nodes.processes.values()))
         for load in loads:
-            current_runs, baseline_runs = await run_interleaved(targets, load, rounds, span)
-            rows.append(
-                Comparison(
-                    workload=load.name,
-                    here=range_of(turn.measure.rate for turn in current_runs).median,
-                    there=range_of(turn.measure.rate for turn in baseline_runs).median,
-                    speed=speed_ratio(current_runs, baseline_runs),
-                    work=range_of(
-                        current.work / baseline.work
-                        for current, baseline in zip(current_runs, baseline_runs, strict=True)
-                    ),
-                )
-            )
+            rows.append(_comparison(load, *await run_interleaved(targets, load, rounds, span)))
     return rows
+
+
+def compare_clients(
+    nodes: RaftlogNodes, checkout: pathlib.Path, load: Workload, rounds: int, span: Span
+) -> Comparison:
+    """Run a workload on one cluster with the clients of both checkouts, in alternating rounds."""
+    runs: tuple[list[Sample], list[Sample]] = [], []
+    with scratch_directory() as home:
+        for _ in range(rounds):
+            for source, samples in zip((_HERE, checkout), runs, strict=True):
+                [observed] = measure_workloads("raftlog", nodes, (load,), span, home, source=source)
+                samples.append(Sample(observed.measure, observed.spent["client"].whole_us))
+    return _comparison(load, *runs)
+
+
+def _comparison(load: Workload, here: Sequence[Sample], there: Sequence[Sample]) -> Comparison:
+    return Comparison(
+        workload=load.name,
+        here=range_of(turn.measure.rate for turn in here).median,
+        there=range_of(turn.measure.rate for turn in there).median,
+        speed=speed_ratio(here, there),
+        work=range_of(current.work / baseline.work for current, baseline in zip(here, there, strict=True)),
+    )
 
 
 @command()
@@ -74,6 +86,8 @@ async def compare(
     help="Run this workload instead of the default write workloads; may be repeated.",
 )
 @click.option("--history", is_flag=True, help="Let this checkout's store keep 100,000 past versions.")
+@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@click.option("--clients", is_flag=True, help="Compare the clients instead, both on this checkout's nodes.")
 @directory_option
 @json_option
 def main(
@@ -83,6 +97,8 @@ def main(
     seconds: float,
     load: tuple[str, ...],
     history: bool,
+    direct: bool,
+    clients: bool,
     place: pathlib.Path | None,
     wants_json: bool,
 ) -> None:
@@ -94,15 +110,21 @@ def main(
     if not (checkout / "raftlog" / "__main__.py").is_file():
         raise click.BadParameter(f"{checkout} is not a raftlog checkout: it has no raftlog/__main__.py")
     loads = [workload for workload in (*STANDARD, *READS) if workload.name in load] or STANDARD
+    flags, span = ("--direct-port", "0") if direct else (), Span(warm=_WARM, seconds=seconds)
     with ExitStack() as stack:
         clusters = [
-            stack.enter_context(RaftlogNodes(stack.enter_context(scratch_directory(place)), source=source))
-            for source in (_HERE, checkout)
+            stack.enter_context(
+                RaftlogNodes(stack.enter_context(scratch_directory(place)), flags=flags, source=source)
+            )
+            for source in ((_HERE,) if clients else (_HERE, checkout))
         ]
         if history:
             with BlockingClient(clusters[0].addresses) as client:
                 client.call(KeyValue.keep_history, HistoryLimits(versions=100_000))
-        rows = uvloop.run(compare(clusters, loads, rounds, Span(warm=_WARM, seconds=seconds)))
+        if clients:
+            rows = [compare_clients(clusters[0], checkout, workload, rounds, span) for workload in loads]
+        else:
+            rows = uvloop.run(compare(clusters, loads, rounds, span))
     shown = table("", ["load"], ["calls/s", "there", "speed", "processor time"])
     for row in rows:
         figures = (

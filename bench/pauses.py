@@ -33,8 +33,8 @@ from raftlog.admin.members.placement import change_placement, wait_for_placement
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.admin.state_comparison import compare
 from raftlog.core.ids import NodeId
+from raftlog.core.placement import PlacementChange
 from raftlog.machine.naming import MachineFlag
-from raftlog.node.placement.status import PlacementChange
 
 EVENTS = ("nothing", "snapshot", "comparison", "move")
 _STORE = "store"

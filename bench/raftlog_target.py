@@ -17,7 +17,7 @@ class RaftlogTarget:
         follow: bool = True,
         level: Level = Level.LINEARIZABLE,
         tls: TlsFiles | None = None,
-        machine: str | None = None,
+        machine: str = "",
     ) -> None:
         self._client = Client(addresses, follow=follow, level=level, tls=tls, machine=machine)
         self._call = self._client.call

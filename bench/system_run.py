@@ -50,8 +50,10 @@ def measure_workloads(
     span: Span,
     home: pathlib.Path,
     profiles: pathlib.Path | None = None,
+    *,
+    source: pathlib.Path | None = None,
 ) -> Iterator[Observed]:
-    """Run the workloads on nodes that are running.
+    """Run the workloads on nodes that are running, with the load generator of the checkout `source` if that is set.
 
     Raises:
         ChildFailed: the load generator failed.
@@ -65,7 +67,7 @@ def measure_workloads(
         profile=str(profiles / f"{system}-client.prof") if profiles else None,
         tls=tuple(map(str, nodes.tls.paths)) if nodes.tls else (),
     )
-    with Child("the load generator", SYSTEMS[system].load(plan), home / "load.stderr") as load:
+    with Child("the load generator", SYSTEMS[system].load(plan), home / "load.stderr", source) as load:
         processes = {SYSTEMS[system].load_role: load.pid, **nodes.processes}
         timeout = 60.0 + span.warm + span.seconds
         for _ in workloads:
