@@ -38,7 +38,7 @@ from raftlog.transport.client.frames import Routing
 from raftlog.transport.client.link import AddressChecker, Dialer, Link, LinkBroken
 from raftlog.transport.client.optional_tls import OptionalTlsDialer
 from raftlog.transport.client.relay import RelayDialer
-from raftlog.transport.fork_safety import check_same_process, fork_count, grpc_works
+from raftlog.transport.fork_safety import check_same_process, fork_count, forks, grpc_works
 from raftlog.transport.tls import CA_VARIABLE, TlsFiles
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
@@ -353,7 +353,9 @@ class Client(Calls):
     def _running_router(self) -> Router:
         if self._router is None:
             raise RuntimeError("the client has not been entered: write `async with Client(...) as client:`")
-        check_same_process(self._forks_at_open)  # a forked child would reuse its parent's sequence numbers
+        # A forked child would reuse its parent's sequence numbers. Engines detect a fork that has bypassed the hooks.
+        if self._forks_at_open != forks.count:
+            check_same_process(self._forks_at_open)
         return self._router
 
     def _check_addresses(self) -> None:

@@ -95,20 +95,20 @@ def _grpc_is_polled() -> bool:
     return any(thread.name.endswith("(_poll_wrapper)") for thread in threading.enumerate())
 
 
-_forks = _ForkTracker()
+forks = _ForkTracker()
 os.register_at_fork(
-    before=_forks.before, after_in_parent=_forks.after_in_parent, after_in_child=_forks.after_in_child
+    before=forks.before, after_in_parent=forks.after_in_parent, after_in_child=forks.after_in_child
 )
 
 
 @contextmanager
 def fork_without_clients() -> Iterator[None]:
     """Skip the gRPC shutdown for forks inside this block, whose children must not use clients or gRPC."""
-    _forks.skip_preparation = True
+    forks.skip_preparation = True
     try:
         yield
     finally:
-        _forks.skip_preparation = False
+        forks.skip_preparation = False
 
 
 def fork_count() -> int:
@@ -116,8 +116,8 @@ def fork_count() -> int:
 
     An object that was opened under a different count belongs to an ancestor process.
     """
-    _forks.detect_missed_fork()
-    return _forks.count
+    forks.detect_missed_fork()
+    return forks.count
 
 
 def check_same_process(opened_at: int) -> None:
@@ -134,8 +134,8 @@ def check_same_process(opened_at: int) -> None:
 
 def grpc_works() -> bool:
     """Return whether gRPC is usable: the process was not forked while gRPC ran, and has native threads."""
-    _forks.detect_missed_fork()
-    return not _forks.broken and not uses_green_threads()
+    forks.detect_missed_fork()
+    return not forks.broken and not uses_green_threads()
 
 
 def check_grpc() -> None:
@@ -146,4 +146,4 @@ def check_grpc() -> None:
             monkey-patched.
     """
     if not grpc_works():
-        raise RuntimeError(FORKED_WHILE_GRPC_RAN if _forks.broken else THREADS_REPLACED)
+        raise RuntimeError(FORKED_WHILE_GRPC_RAN if forks.broken else THREADS_REPLACED)

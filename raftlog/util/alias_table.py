@@ -308,7 +308,6 @@ FORMER_PATHS = {
     "raftlog.client.engine.session": """
         raftlog.client.engine.renewal raftlog.client.renewal raftlog.client.session
     """,
-    "raftlog.client.engine.timer_wheel": "raftlog.client.deadlines raftlog.client.engine.deadlines",
     "raftlog.client.loop_thread": "raftlog.client.exits raftlog.client.hosted raftlog.client.hosting",
     "raftlog.client.methods": "raftlog.client.calls",
     "raftlog.client.options": "raftlog.client.engine.options raftlog.client.limits",
@@ -865,7 +864,6 @@ FORMER_NAMES = {
     "raftlog.client.blocking": "Happened=EventT",
     "raftlog.client.engine.pending_calls": "give_outcomes=deliver_results",
     "raftlog.client.engine.session": "Renewal=RenewalTimer",
-    "raftlog.client.engine.timer_wheel": "Deadlines=TimerWheel",
     "raftlog.client.loop_thread": "HostedClient=ClientThread Hosting=ClientThreads",
     "raftlog.client.options": "Limits=ClientLimits",
     "raftlog.client.subscription": "becomes_true=poll_until",

@@ -1,4 +1,4 @@
-"""Helpers for asyncio: a check for a running event loop, a restartable timer, and a callback-to-future adapter."""
+"""Helpers for asyncio: a check for a running event loop, an event, a restartable timer, and adapters."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,6 +17,33 @@ def require_asyncio(feature: str, alternative: str) -> None:
             f"{feature} needs a running asyncio event loop, and does not work under trio or curio: "
             f"start your code with asyncio.run(), or {alternative}"
         ) from None
+
+
+class Wakeup:
+    """An `asyncio.Event` for a single waiting task, without the cost of a queue of waiters and of a coroutine."""
+
+    __slots__ = ("_is_set", "_waiter")
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    def set(self) -> None:
+        self._is_set = True
+        if (waiter := self._waiter) is not None:
+            self._waiter = None
+            if not waiter.done():
+                waiter.set_result(None)
+
+    def clear(self) -> None:
+        self._is_set = False
+
+    def wait(self) -> "asyncio.Future[None]":
+        """Return a future that is done once the event is set."""
+        waiter = self._waiter = asyncio.get_running_loop().create_future()
+        if self._is_set:
+            self.set()
+        return waiter
 
 
 class LazyTimer:

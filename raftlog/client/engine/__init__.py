@@ -6,7 +6,7 @@
 - `connection`: dialing, failure detection and moving to the leader.
 - `session`: opening, renewing and closing the session, and its sequence numbers.
 - `pending_calls`, `queues`: unresolved calls, and the queues that hold them.
-- `retries`, `timer_wheel`: the retry policy, and call deadlines.
+- `retries`, `expiry`: the retry policy, and call deadlines.
 """
 
 from raftlog.client.engine.engine import Engine

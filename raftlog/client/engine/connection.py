@@ -9,6 +9,7 @@ from raftlog.client.address_picker import AddressPicker, ReplicaPicker
 from raftlog.client.options import ClientLimits
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, LinkFull
 from raftlog.transport.struct_codec import BadFrame
+from raftlog.util.event_loop import Wakeup
 
 
 class LinkUser(Protocol):
@@ -73,9 +74,9 @@ class Connection:
         self._addresses = addresses
         self._dialer = dialer
         self._limits = limits
-        self._wakeup = asyncio.Event()
+        self._wakeup = Wakeup()
         self.wake = self._wakeup.set
-        """A callback that wakes the send loop. Bound directly to `Event.set`, because it runs for every call."""
+        """A callback that wakes the send loop. Bound directly to `Wakeup.set`, because it runs for every call."""
         self._avoid_until: dict[str, float] = {}
         """For each address that failed to connect, the time until which a working node is not left for it."""
         self.address = ""

@@ -2,7 +2,7 @@
 
 A call waits in `CallQueues` until the `Connection` asks for a frame. `FrameBuilder` then moves the call to
 `CallsInFlight`, and gives a command its session sequence number. The node's response either resolves the call or
-sends it back to the queues, usually through the `RetryQueue`. `TimerWheel` resolves the calls that time out.
+sends it back to the queues, usually through the `RetryQueue`. `ExpiryTimer` finds the calls that time out.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import msgspec
 from raftlog.client.address_picker import AddressPicker
 from raftlog.client.engine import pending_calls
 from raftlog.client.engine.connection import Connection
+from raftlog.client.engine.expiry import ExpiryTimer
 from raftlog.client.engine.pending_calls import (
     COMMAND,
     EXPIRED,
@@ -26,7 +27,6 @@ from raftlog.client.engine.pending_calls import (
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.retries import RetryQueue, retryable_refusal
 from raftlog.client.engine.session import SessionKeeper
-from raftlog.client.engine.timer_wheel import TimerWheel
 from raftlog.client.options import EngineOptions
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, Index
@@ -49,7 +49,7 @@ from raftlog.transport.client.frames import (
     encode_rows,
 )
 from raftlog.transport.client.link import Dialer
-from raftlog.transport.fork_safety import fork_count
+from raftlog.transport.fork_safety import check_same_process, fork_count
 from raftlog.transport.struct_codec import BadFrame
 
 _QUEUED = CallState.QUEUED
@@ -96,11 +96,11 @@ class Engine:
         self._call_bytes = options.limits.call_bytes
         self._in_session = options.session or self.ordered
 
-        # An unresolved call is in one of these three containers, and its deadline is in the timer wheel.
+        # An unresolved call is in one of these three containers.
         self._queues = CallQueues(session=self._in_session)
         self._in_flight = CallsInFlight()
         self._retry_queue = RetryQueue(self._loop, self._requeue)
-        self._deadlines: TimerWheel[PendingCall | CallBatch] = TimerWheel(self._loop, self._expire)
+        self._expiry = ExpiryTimer(self._loop, self._unresolved_calls, self._expire)
         self._picker = picker or AddressPicker(addresses, random)
         self._connection = Connection(self, self._picker, dialer, options.limits)
         self._wake = self._connection.wake
@@ -166,7 +166,6 @@ class Engine:
             self._check_loop()
         answer: asyncio.Future[Result] = loop.create_future()
         call = PendingCall(body, level, machine, version, loop.time() + timeout, len(body), method, answer)
-        self._deadlines.add_deadline(call)
         self._enqueue(call)
         return call, answer
 
@@ -203,7 +202,6 @@ class Engine:
         call = PendingCall(body, COMMAND, machine, version, self.time + timeout, len(body), method, answer)
         call.client_id, call.sequence, call.key_call_hash = key_fields(key, body)
         call.sender_fields = () if alias is None else (0, False, alias)
-        self._deadlines.add_deadline(call)
         self._enqueue(call)
         try:
             return await answer
@@ -227,7 +225,6 @@ class Engine:
         call = PendingCall(
             body, level, machine, version, self._loop.time() + timeout, len(body), on_result=on_result
         )
-        self._deadlines.add_deadline(call)
         self._enqueue(call)
         try:
             return await answer
@@ -240,14 +237,13 @@ class Engine:
     ) -> CallBatch:
         """Queue many calls that share a deadline and one future for all outcomes."""
         self._check_loop()
-        bulk = CallBatch(len(bodies), deadline, self._loop.create_future())
+        bulk = CallBatch(len(bodies), self._loop.create_future())
         bulk.calls = [
             PendingCall(
                 body, level, machine, method.version, deadline, len(body), method, None, bulk, position
             )
             for position, body in enumerate(bodies)
         ]
-        self._deadlines.add_deadline(bulk)
         for call in bulk.calls:
             self._enqueue(call)
         return bulk
@@ -257,7 +253,6 @@ class Engine:
 
         A sent call may still take effect, and an unsent call is never sent.
         """
-        self._deadlines.remove_deadlines([work])
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is not CallState.DONE:
                 self._cancel_at_node(call)
@@ -266,6 +261,7 @@ class Engine:
 
     def _check_loop(self) -> None:
         if _running_loop() is not self._loop:
+            check_same_process(self._forks_at_open)  # a forked child has no running loop, or another
             raise RuntimeError(pending_calls.OTHER_LOOP)
 
     def _enqueue(self, call: PendingCall) -> None:
@@ -277,6 +273,8 @@ class Engine:
             self._queues.commands.append(call)
         else:
             self._queues.plain.append(call)
+        if call.deadline < self._expiry.due:
+            self._expiry.watch(call.deadline)
         self._wake()
 
     # Attempts that blocking callers make in their own threads (see `blocking_attempts`).
@@ -333,7 +331,7 @@ class Engine:
         if self._closed or call.state is CallState.DONE:
             return pending_calls.client_closed(call)
         answer = call.answer = self._loop.create_future()
-        self._deadlines.add_deadline(call)
+        self._expiry.watch(call.deadline)
         if response is not None and response.machines:
             self._update_directory(response.machines)
         if routing is not self.routing and call.method and not self._serves_class(call.method.owner):
@@ -363,15 +361,12 @@ class Engine:
             self._queues.count_finished()
 
     def _resolve_all(self, calls: Sequence[PendingCall], results: Sequence[Result]) -> None:
-        """Resolve calls, release their sequence numbers and cancel their deadlines.
+        """Resolve calls, and release their sequence numbers.
 
         Each step handles all calls of a frame at once, which saves 10 % of the cost of a call.
         """
         self._sessions.release_sequences(calls)
         deliver_results(calls, results)
-        self._deadlines.remove_deadlines(
-            [call.bulk or call for call in calls if call.bulk is None or not call.bulk.pending_count]
-        )
 
     def _cancel_call(self, call: PendingCall) -> None:
         """Resolve a call whose caller was cancelled, without delivering a result."""
@@ -386,11 +381,20 @@ class Engine:
             self._in_flight.cancelled[id(call)] = call
             self._wake()
 
-    def _expire(self, work: PendingCall | CallBatch) -> None:
-        for call in work.calls if isinstance(work, CallBatch) else (work,):
-            if call.state is not CallState.DONE:
-                self._cancel_at_node(call)
-                self._resolve(call, pending_calls.deadline_passed(call, self._waiting_reason(call)))
+    def _unresolved_calls(self) -> list[PendingCall]:
+        """Return all calls without an outcome, and some that have one."""
+        queues = self._queues
+        return [
+            *self._in_flight.calls.values(),
+            *self._frames.held,
+            *self._retry_queue,
+            *queues.plain,
+            *queues.commands,
+        ]
+
+    def _expire(self, call: PendingCall) -> None:
+        self._cancel_at_node(call)
+        self._resolve(call, pending_calls.deadline_passed(call, self._waiting_reason(call)))
 
     def _waiting_reason(self, call: PendingCall) -> str:
         """Return an explanation of why a call is still unresolved, for its timeout message."""
@@ -714,14 +718,14 @@ class Engine:
         if close_call is None or not self._connection.connected:
             return None
         close_call.answer = self._loop.create_future()
-        self._deadlines.add_deadline(close_call)
+        self._expiry.watch(close_call.deadline)
         self._queues.plain.append(close_call)
         self._wake()
         return close_call.answer
 
     def finish(self) -> bool:
         """Make `run` close the link and return, after `close`. Return False if the caller must cancel `run` instead."""
-        self._deadlines.stop()
+        self._expiry.stop()
         return self._connection.finish()
 
 

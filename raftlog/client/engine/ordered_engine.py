@@ -45,13 +45,11 @@ class OrderedEngine(Engine):
 
     def abandon(self, work: PendingCall | CallBatch) -> None:
         """Abandon a cancelled caller's commands. A numbered command still runs, because later commands depend on it."""
-        self._deadlines.remove_deadlines([work])
         for call in work.calls if isinstance(work, CallBatch) else (work,):
             if call.state is CallState.DONE:
                 continue
             if call.sequence:
                 call.answer = call.bulk = None
-                self._deadlines.add_deadline(call)
             else:
                 self._cancel_call(call)
 

@@ -46,7 +46,7 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     machine: int
     version: int
     deadline: float
-    """When the call times out, on the event loop's clock."""
+    """When the call times out, on the event loop's clock; 0 for never."""
     size: int
     method: Call | None = None
     """The method that `body` calls, or None for a raw or internal call."""
@@ -67,8 +67,6 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The number of delayed retries so far, which determines the backoff."""
     last_refusal: Refusal | None = None
     """The most recent rejection, which explains a timeout."""
-    tick: int = 0
-    """The call's slot in the timer wheel."""
     key_call_hash: int = 0
     """The hash of a command with an idempotency key. Its `client_id` and `sequence` are the hash of the key."""
     sender_fields: tuple[object, ...] = ()
@@ -93,15 +91,13 @@ def deliver_results(calls: Sequence[PendingCall], results: Sequence[Result]) -> 
 class CallBatch:
     """Calls that share a deadline and one future."""
 
-    __slots__ = ("answer", "calls", "deadline", "pending_count", "results", "tick")
+    __slots__ = ("answer", "calls", "pending_count", "results")
 
-    def __init__(self, count: int, deadline: float, answer: asyncio.Future[list[Result]]) -> None:
+    def __init__(self, count: int, answer: asyncio.Future[list[Result]]) -> None:
         self.calls: list[PendingCall] = []
-        self.deadline = deadline
         self.answer = answer
         self.results: list[Result] = [_NO_RESULT] * count
         self.pending_count = count
-        self.tick = 0
 
     def set_result(self, position: int, result: Result) -> None:
         """Store one call's result, and complete the future once all results are in."""

@@ -19,7 +19,7 @@ from raftlog import Machine, command, query
 from raftlog.client import Client, ClientLimits
 from raftlog.client.blocking import BlockingCalls
 from raftlog.client.engine.blocking_attempts import CALLS_BEFORE_LINK
-from raftlog.client.engine.timer_wheel import TICK
+from raftlog.client.engine.expiry import TICK
 from raftlog.client.outcome import Ok
 from raftlog.machine.calls import CallFailed, CallUnknown
 from raftlog.testing.loop import run

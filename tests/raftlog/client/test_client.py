@@ -330,7 +330,6 @@ async def test_expired_calls_leave_no_memory_behind(cluster: FakeCluster, client
             await client.options(deadline=0.1).call(Register.add, "x")
     assert len(engine._queues.commands) + len(engine._queues.plain) < 200
     assert not len(engine._retry_queue)
-    assert not engine._deadlines._entries
 
 
 @client_test()
@@ -341,7 +340,7 @@ async def test_answered_calls_leave_no_memory_behind(cluster: FakeCluster, clien
     assert (session.answered_below, session._unanswered) == (session.next_number, {})
     assert not engine._in_flight.calls
     assert engine._in_flight.bytes == 0
-    assert not engine._deadlines._entries
+    assert not engine._unresolved_calls()
     gc.collect()
 
 
