@@ -57,10 +57,10 @@ class SinceSnapshot(msgspec.Struct):
         self.size += size
         return self.entries % retention.entries == 0 or self.size % retention.bytes < size
 
-    def overdue(self, retention: Retention, times: int) -> bool:
+    def overdue(self, retention: Retention, times: float) -> bool:
         """Return whether the applied entries have reached `times` times a snapshot threshold."""
         return self.entries >= times * retention.entries or self.size >= times * retention.bytes
 
-    def due(self, retention: Retention, now: Micros, times: int = 1) -> bool:
+    def due(self, retention: Retention, now: Micros, times: float = 1) -> bool:
         """Return whether a snapshot is due by age, or by `times` times the threshold for entries or bytes."""
         return bool(self.entries) and (self.overdue(retention, times) or now - self.at >= retention.age)

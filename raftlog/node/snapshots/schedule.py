@@ -75,6 +75,7 @@ SMALL_STATE = 1 << 20
 
 A worker process needs 0.3 s of processor time just to import the state machine.
 """
+_MAX_STAGGER = 0.25
 KEPT_SNAPSHOTS = 2
 """The number of snapshots kept per group."""
 
@@ -125,6 +126,9 @@ class SnapshotSchedule:
         self._since = SinceSnapshot(raft.state.applied, now)
         self._not_before: Micros = now
         self._next_check: Micros = now
+        self._threshold_share = 1.0
+        """The part of the thresholds at which the next snapshot is due."""
+        self._stagger(context.wal.snapshots.newest(group))
         self._busy = False
         self._overtaken = asyncio.Event()
         self._has_leftovers = False
@@ -155,6 +159,13 @@ class SnapshotSchedule:
         """Whether the log says that a restore changes the state."""
         self._reported_unsaved: set[str] = set()
         self._warn_of_unsaved(applier)
+
+    def _stagger(self, newest: Manifest | None) -> None:
+        """Take the next snapshot of a large state a little early. Replicas count alike, and would all start at once."""
+        is_large = newest is not None and newest.size > SMALL_STATE
+        self._threshold_share = (
+            1 - self._context.clock.entropy() % 1000 / 1000 * _MAX_STAGGER if is_large else 1.0
+        )
 
     def _warn_of_unsaved(self, applier: Applier) -> None:
         """Log a warning once for each attribute that snapshots omit."""
@@ -242,7 +253,10 @@ class SnapshotSchedule:
             return now >= self._cooldown_until
         # Test the plain threshold first: `_size_factor` takes 0.1 ms for a state of gigabytes, too much for every
         # run.
-        if self._since.due(self._retention, now) and self._since.due(self._retention, now, self._size_factor):
+        since, share = self._since, self._threshold_share
+        if since.due(self._retention, now, share) and since.due(
+            self._retention, now, share * self._size_factor
+        ):
             return now >= self._cooldown_until or self._context.wal.size > self._retention.most_bytes
         return now >= self._next_check and self._pins_segments(now)
 
@@ -395,6 +409,7 @@ class SnapshotSchedule:
             self._count += 1
             self._failures_in_a_row, self.problem = 0, None
             self._written = manifest.size
+            self._stagger(manifest)
             fields = {"group": self._group, "bytes": manifest.size}
             self._on_event(f"took a snapshot at {last_entry}", fields)
             self._raft.snapshot_taken(last_entry, self._context.clock.monotonic())
