@@ -39,7 +39,6 @@ async def compare(
     clusters: Sequence[RaftlogNodes], loads: Sequence[Workload], rounds: int, span: Span
 ) -> list[Comparison]:
     """Run each workload on the two clusters in interleaved rounds, and return one comparison per workload."""
-    rows = []
     async with AsyncExitStack() as stack:
         targets = []
         for nodes in clusters:
@@ -47,9 +46,7 @@ async def compare(
             await client.open()
             stack.push_async_callback(client.close)
             targets.append((client, nodes.processes.values()))
-        for load in loads:
-            rows.append(_comparison(load, *await run_interleaved(targets, load, rounds, span)))
-    return rows
+        return [_comparison(load, *await run_interleaved(targets, load, rounds, span)) for load in loads]
 
 
 def compare_clients(

@@ -5,7 +5,7 @@ The core uses quorums to count votes, acknowledged entries and matching digests.
 
 from collections.abc import Callable, Iterable
 from enum import Enum
-from functools import lru_cache
+from functools import cached_property
 
 import msgspec
 
@@ -52,7 +52,7 @@ class Majority(msgspec.Struct, frozen=True):
         return VoteResult.LOST
 
 
-class Quorum(msgspec.Struct, frozen=True):
+class Quorum(msgspec.Struct, frozen=True, dict=True):
     """The agreement that a group needs: a majority of `incoming` and, while joint, also one of `outgoing`.
 
     Never a majority of the union. With incoming {1} and outgoing {1, 2, 3}, nodes 2 and 3 are a majority of the union,
@@ -65,9 +65,9 @@ class Quorum(msgspec.Struct, frozen=True):
     @staticmethod
     def of(incoming: Iterable[NodeId], outgoing: Iterable[NodeId] = ()) -> "Quorum":
         """Return the quorum of these voter ids, which may be in any order."""
-        return _quorum_of(tuple(incoming), tuple(outgoing))
+        return Quorum(Majority(tuple(sorted(incoming))), Majority(tuple(sorted(outgoing))))
 
-    @property
+    @cached_property
     def voters(self) -> tuple[NodeId, ...]:
         """All incoming and outgoing voters, sorted."""
         return tuple(sorted({*self.incoming.voters, *self.outgoing.voters}))
@@ -92,9 +92,3 @@ class Quorum(msgspec.Struct, frozen=True):
     def agrees(self, predicate: Callable[[NodeId], bool]) -> bool:
         """Return whether the voters for which `predicate` is true form a quorum."""
         return self.vote(predicate) is VoteResult.WON
-
-
-@lru_cache
-def _quorum_of(incoming: tuple[NodeId, ...], outgoing: tuple[NodeId, ...]) -> Quorum:
-    """Build a quorum. Cached, because a leader needs the same quorum for every acknowledgement."""
-    return Quorum(Majority(tuple(sorted(incoming))), Majority(tuple(sorted(outgoing))))

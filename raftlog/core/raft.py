@@ -46,8 +46,11 @@ from raftlog.core.roles.voting import answer_pre_vote, notify_non_member, reject
 from raftlog.core.settings import Settings
 from raftlog.core.state import State
 from raftlog.core.state.snapshot_install import can_replace_state, find_conflict, install, reinstall
+from raftlog.core.state.state import NO_EFFECTS
 from raftlog.core.status import Status
 from raftlog.core.versions import FAILS_OVER_FAST, FIRST_RELEASE, OutdatedRelease, Versions
+
+_CAMPAIGNING: Final = PreCandidate, Candidate
 
 
 class Raft:
@@ -121,6 +124,11 @@ class Raft:
         state = self.state
         state.now, state.wall, state.wall_at = max(now, state.now), wall, max(now, state.now)
         self._transition(self.role.tick())
+
+    def end_pause(self, now: Micros) -> None:
+        """Do the part of a `tick` that is due at `role.pause_end`. A `tick` is then due only at `role.timeout`."""
+        self._advance_clock(now)
+        self.role.end_pause()
 
     def step(self, message: Message, now: Micros, wall: Micros | None = None) -> None:
         """Process a message from another node of the group. Messages may be stale, duplicated or reordered.
@@ -487,7 +495,7 @@ class Raft:
     def has_ready(self) -> bool:
         """Whether `ready` would return any effects."""
         state = self.state
-        if state.outbox or state.has_write or self.role.has_effects:
+        if state.outbox != NO_EFFECTS or state.has_write or self.role.has_effects:
             return True
         return state.committed > state.applying and state.appliable > state.applying
 
@@ -588,8 +596,8 @@ class Raft:
     def _dispatch(self, message: Message) -> None:
         """Pass a message of the current term to the role."""
         # A candidate that hears from the leader of its term becomes a follower first (paper 5.2).
-        if isinstance(message, AppendRequest | Heartbeat | SnapshotOffer) and isinstance(
-            self.role, PreCandidate | Candidate
+        if isinstance(self.role, _CAMPAIGNING) and isinstance(
+            message, AppendRequest | Heartbeat | SnapshotOffer
         ):
             self._transition(Follow(message.sender, f"{message.sender:016x} leads the term"))
         # Reject the request explicitly, so that the sender need not wait for a timeout.

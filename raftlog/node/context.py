@@ -101,6 +101,7 @@ class GroupContext:
         self.send = node.send
         self.schedule_run = partial(node.scheduler.schedule, group)
         """Schedules a run of the replica, to process messages, requests and finished writes."""
+        self.schedule_run_at = partial(node.scheduler.schedule_at, group)
         self.scratch = group_folder(node, group)
 
     @property

@@ -17,7 +17,7 @@ from raftlog.core.state.disk_health import ENTRY_OVERHEAD, disk_space_for
 from raftlog.node.metrics import Histogram
 from raftlog.storage import DiskError, DiskFull, GroupWrite, Wal
 from raftlog.transport.peer.connection_log import OnEvent
-from raftlog.util.event_loop import LazyTimer
+from raftlog.util.event_loop import LazyTimer, Wakeup
 from raftlog.util.failpoints import INERT, Failpoints
 
 IDLE_BEFORE_MARK = 0.1
@@ -86,7 +86,7 @@ class LogWriter:
         """The durations of writes, including their syncs."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._attempted_at = 0.0
-        self._wake = asyncio.Event()
+        self._wake = Wakeup()
         self._closing = False
         self._unwritten: Counter[GroupId] = Counter()
         """The number of queued or in-flight Readies per group."""

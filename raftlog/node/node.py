@@ -1025,8 +1025,8 @@ class Node:
                 if replica.run_once(now, full=full):
                     any_full = True
                     self._end_full_run(replica, now)
-                elif replica.raft.leads:  # batched replication or new work may have advanced the deadline
-                    scheduler.schedule_full_at(group, replica.raft.deadline, now)
+                elif replica.raft.leads:  # new work may have advanced the next heartbeat
+                    scheduler.schedule_full_at(group, replica.raft.role.timeout, now)
             if remaining > 1 and (now := self.clock.monotonic()) - started_at >= longest:
                 break
         self.machines.refresh_list()

@@ -218,6 +218,8 @@ class Replica:
         # The progress that the replica remembers between runs.
         self._replay_to: Index = max(recovered.hard_state.commit, self.raft.state.snapshot.index)
         """The commit index at startup."""
+        self._pause_end: Micros | None = None
+        """When the slower followers of this leader are due to get their batch, as of the last run."""
         self._stepped_down = False
         """Whether the replica has given up leading because it cannot apply entries."""
         self._origin: Origin | None = None
@@ -348,10 +350,10 @@ class Replica:
 
     @property
     def deadline(self) -> Micros:
-        """The latest time at which `run_once` must be called."""
+        """The latest time for a full run."""
         proposals, transfer = self.proposals.deadline, self.transfer.vacant_until
         times = (
-            self.raft.deadline,
+            self.raft.role.timeout,
             proposals,
             transfer,
             self._reads.deadline,
@@ -371,9 +373,11 @@ class Replica:
         becomes full if the core's deadline has passed or the leadership has changed.
         """
         raft = self.raft
-        if now >= raft.deadline:
+        if now >= raft.role.timeout:
             raft.tick(now, self.context.clock.wall())
             full = True
+        elif self._pause_end is not None and now >= self._pause_end:
+            raft.end_pause(now)
         if raft.leadership is not self._leadership:
             self._leadership, full = raft.leadership, True
             self.wake_leadership_watchers()
@@ -398,6 +402,9 @@ class Replica:
             self.proposals.feed.notify()
         if self.watchers:
             self._wake_watchers((self.applied, raft.leader))
+        self._pause_end = raft.role.pause_end
+        if self._pause_end is not None:
+            self.context.schedule_run_at(self._pause_end, now)
         return full
 
     def _wake_watchers(self, present: tuple[Index, NodeId | None] | None) -> None:
@@ -440,7 +447,7 @@ class Replica:
             # Read the clock again: since this run began, the lease may have expired and a new read may have
             # arrived.
             self.raft.read_index(request.id, self.context.clock.monotonic(), lease=request.lease)
-            self.context.schedule_full_run_at(self.raft.deadline, now)  # the core's timeout for the read
+            self.context.schedule_full_run_at(self.raft.role.timeout, now)  # the core's timeout for the read
 
     def _end_full_run(self, now: Micros) -> None:
         """Start a snapshot if one is due, and time out callers that have waited too long."""

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 
 from raftlog.core.ids import GroupId, Micros
+from raftlog.util.event_loop import Wakeup
 
 
 class Scheduler:
@@ -29,7 +30,9 @@ class Scheduler:
         self._heap: list[tuple[Micros, GroupId]] = []
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Micros = 0
-        self.has_work = asyncio.Event()
+        self._later: set[GroupId] = set()
+        """The groups that wait for the timer of `schedule_at`."""
+        self.has_work = Wakeup()
         """Set while any group is in `queue` or `due`."""
         self.due: deque[GroupId] = deque()
         """The groups whose deadline has passed. Each gets a full run, unless a coalesced heartbeat is enough."""
@@ -39,6 +42,17 @@ class Scheduler:
         if not self.queue:
             self.has_work.set()
         self.queue[group] = None
+
+    def schedule_at(self, group: GroupId, due: Micros, now: Micros) -> None:
+        """Queue an ordinary run at about `due`, unless an earlier call is still pending."""
+        if group not in self._later:
+            self._later.add(group)
+            # One millisecond more, because uvloop may fire that much too early.
+            asyncio.get_running_loop().call_later((due - now + 1000) / 1e6, self._schedule_later, group)
+
+    def _schedule_later(self, group: GroupId) -> None:
+        self._later.remove(group)
+        self.schedule(group)
 
     def schedule_full(self, group: GroupId) -> None:
         """Queue a full run of the group."""

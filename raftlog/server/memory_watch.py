@@ -10,6 +10,8 @@ from raftlog.node import Node
 from raftlog.server.context import ServerContext
 from raftlog.util.units import format_size
 
+_SMALL_BYTES = 8 << 20
+"""The size below which stores fit into any memory in which a node can run."""
 _POLL_SECONDS = 0.25
 _COMMAND_SECONDS = 5.0
 _WARNING_SHARE = 0.7
@@ -34,17 +36,17 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
     """
     while True:
         await asyncio.sleep(_POLL_SECONDS)
-        if (use := context.ports.memory_use()) is None or 2 * use.used < (
-            budget := int(_QUOTA_SHARE * use.limit)
-        ):
-            continue
         usages = {
             group: usage
             for group in node.groups()
             if (usage := node.replica(group).quota) and usage.is_default
         }
         used = sum(usage.used for usage in usages.values())
-        if 2 * used < budget or sum(usage.limit for usage in usages.values()) <= budget:
+        # Reading the limit from its files costs as much as a write.
+        if used < _SMALL_BYTES or (use := context.ports.memory_use()) is None:
+            continue
+        budget = int(_QUOTA_SHARE * use.limit)
+        if 2 * min(used, use.used) < budget or sum(usage.limit for usage in usages.values()) <= budget:
             continue
         room, results = max(0, budget - used) // len(usages), []
         for group, usage in usages.items():

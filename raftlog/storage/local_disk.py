@@ -12,12 +12,11 @@ import os
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Event, Thread
-from typing import BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final, TypeVar
 
 from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
 from raftlog.storage.errors import StorageRefused
@@ -115,7 +114,7 @@ class LocalDisk:
 
     async def write_and_sync(self, name: str, offset: int, pieces: Sequence[bytes]) -> None:
         self._check_writable()
-        await self._writer.run(lambda: self._write_and_sync(name, offset, pieces))
+        await self._writer.run(partial(self._write_and_sync, name, offset, pieces))
 
     async def rename(self, old: str, new: str) -> None:
         self._check_writable()
@@ -230,7 +229,7 @@ class LocalDisk:
             offset = _write_all(descriptor, pieces[start : start + _MAX_PIECES], offset)
 
     def _write_and_sync(self, name: str, offset: int, pieces: Sequence[bytes]) -> None:
-        _with_disk_errors(name, lambda: self._write(name, offset, pieces))
+        _with_disk_errors(name, partial(self._write, name, offset, pieces))
         self._sync(name)
 
     def _sync(self, name: str) -> None:
@@ -293,7 +292,8 @@ class _DiskThread:
     def __init__(self, name: str, directory: Path, opener: "_FileOpener") -> None:
         self._directory = str(directory)
         self._opener = opener
-        self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = SimpleQueue()
+        self._is_started = False
         self._thread = Thread(target=self._work, name=name, daemon=True)
         self._open: OrderedDict[str, int] = OrderedDict()
         self._closed = False
@@ -302,28 +302,26 @@ class _DiskThread:
         """Run a call on the thread, after all calls submitted earlier, and return its result."""
         if self._closed:
             raise RuntimeError("the disk is closed")
-        loop = asyncio.get_running_loop()
-        answer: asyncio.Future[T] = loop.create_future()
-
-        def perform() -> None:
-            try:
-                result = call()
-            except BaseException as error:  # noqa: BLE001 - it belongs to the caller
-                _complete_future(loop, answer, partial(answer.set_exception, error))
-            else:
-                _complete_future(loop, answer, partial(answer.set_result, result))
-
-        while self._thread.ident is None:
+        while not self._is_started:
             try:
                 self._thread.start()
+                self._is_started = True
             except RuntimeError:  # the process is temporarily out of threads
                 await asyncio.sleep(_RETRY_SECONDS)
-        self._calls.put(perform)
+        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._calls.put((call, answer))
         return await answer
 
     def _work(self) -> None:
-        while (call := self._calls.get()) is not None:
-            call()
+        for call, answer in iter(self._calls.get, None):
+            try:
+                outcome = answer.set_result, call()
+            except BaseException as error:  # noqa: BLE001 - it belongs to the caller
+                outcome = answer.set_exception, error
+            try:
+                answer.get_loop().call_soon_threadsafe(_complete, answer, *outcome)
+            except RuntimeError:  # the loop was closed
+                continue
 
     def descriptor(self, name: str, flags: int) -> int:
         """Return a cached file descriptor, opening the file and evicting the least recently used one if needed."""
@@ -358,12 +356,9 @@ class _DiskThread:
         self._calls.put(None)
 
 
-def _complete_future(
-    loop: asyncio.AbstractEventLoop, answer: "asyncio.Future[T]", set_it: Callable[[], None]
-) -> None:
-    """Complete a future from a worker thread, unless the future was cancelled or its loop is closed."""
-    with suppress(RuntimeError):  # the loop was closed
-        loop.call_soon_threadsafe(lambda: None if answer.done() else set_it())
+def _complete(answer: "asyncio.Future[Any]", set_outcome: Callable[[Any], None], outcome: object) -> None:
+    if not answer.cancelled():
+        set_outcome(outcome)
 
 
 def _lock(directory: Path, *, read_only: bool) -> int | None:
@@ -433,17 +428,15 @@ def _reserve(descriptor: int, size: int, *, fill: bool) -> None:
 
 def _write_all(descriptor: int, pieces: Sequence[bytes], offset: int) -> int:
     """Write all pieces at `offset`, looping over short writes, and return the offset after them."""
-    rest = [memoryview(piece) for piece in pieces if piece]
-    while rest:
-        written = os.pwritev(descriptor, rest, offset)
+    end = offset + sum(map(len, pieces))
+    while offset < end:
+        written = os.pwritev(descriptor, pieces, offset)
         if written == 0:
             raise OSError(errno.ENOSPC, "the device took no more bytes")
         offset += written
-        while rest and written >= len(rest[0]):
-            written -= len(rest.pop(0))
-        if written:
-            rest[0] = rest[0][written:]
-    return offset
+        if offset < end:
+            pieces = [b"".join(pieces)[written:]]
+    return end
 
 
 sync_directory = sync_path

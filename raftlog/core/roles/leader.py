@@ -111,12 +111,17 @@ class Leader(Role):
     @property
     def deadline(self) -> Micros:
         """The earliest of the next heartbeat, the transfer deadline, and the next batch for slower followers."""
-        pending, thrift = self._transfer.pending, self._thrift
-        due = self._heartbeat_due if pending is None else min(self._heartbeat_due, pending.deadline)
-        if thrift.until is None or due <= thrift.until:
-            return due
-        spared_are_behind = self.state.log.last.index > thrift.sent_to_all or self._owes_round
-        return thrift.until if spared_are_behind else due
+        return self.timeout if (pause_end := self.pause_end) is None else min(self.timeout, pause_end)
+
+    @property
+    def timeout(self) -> Micros:
+        pending = self._transfer.pending
+        return self._heartbeat_due if pending is None else min(self._heartbeat_due, pending.deadline)
+
+    @property
+    def pause_end(self) -> Micros | None:
+        spared_are_behind = self.state.log.last.index > self._thrift.sent_to_all or self._owes_round
+        return self._thrift.until if spared_are_behind else None
 
     def enter(self) -> Transition | None:
         """Append a no-op and send the first heartbeat."""
@@ -163,7 +168,7 @@ class Leader(Role):
             state.clocks.stepped_at = state.now
             return Campaign(f"log time is {lag / 1e6:.1f} s behind the clocks of a quorum", transfer=True)
         self._transfer.tick()
-        self._end_pause()
+        self.end_pause()
         if state.now >= self._heartbeat_due:
             self._reconfiguration.forget_removed()
             self._heartbeat()
@@ -286,7 +291,7 @@ class Leader(Role):
         """Whether reads are pending, and a heartbeat round that could confirm them skipped the slower followers."""
         return self._thrift.missed_round and self._read_index.has_reads
 
-    def _end_pause(self) -> None:
+    def end_pause(self) -> None:
         """End an expired batching delay, and ask the followers that it skipped to confirm any pending reads."""
         if self._thrift.end_pause() and self._owes_round:
             self._heartbeat()
@@ -654,7 +659,7 @@ class Leader(Role):
     def prepare(self) -> None:
         """Send followers the entries that they lack, and start a heartbeat round for waiting reads."""
         thrift, has_round = self._thrift, self._read_index.needs_round
-        self._end_pause()
+        self.end_pause()
         self._replication.send()
         if self._read_index.needs_round:
             if thrift.until is None:

@@ -71,6 +71,19 @@ class Role:
         """The time at which `tick` is due."""
         raise NotImplementedError
 
+    @property
+    def timeout(self) -> Micros:
+        """The `deadline` without `pause_end`."""
+        return self.deadline
+
+    @property
+    def pause_end(self) -> Micros | None:
+        """The time at which `end_pause` is due, if this node leads and withholds messages from followers."""
+        return None
+
+    def end_pause(self) -> None:
+        """Let the followers outside the fastest quorum get their batch, if it is due."""
+
     def enter(self) -> Transition | None:
         """Start the role. Called once, before any input."""
         return None

@@ -14,7 +14,7 @@ Several conditions keep a node from leading:
 
 from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 import xxhash
@@ -60,19 +60,10 @@ class Outbox(msgspec.Struct):
     snapshot_wanted: bool = False
 
     def __bool__(self) -> bool:
-        return bool(
-            self.messages
-            or self.after_sync
-            or self.loads
-            or self.reads
-            or self.events
-            or self.install
-            or self.fetch
-            or self.impaired
-            or self.healed
-            or self.fenced is not None
-            or self.snapshot_wanted
-        )
+        return self != NO_EFFECTS
+
+
+NO_EFFECTS: Final = Outbox()
 
 
 class State:

@@ -43,6 +43,7 @@ from raftlog.transport.client.frames import (
 )
 from raftlog.transport.client.link import Link, LinkBroken
 from raftlog.transport.struct_codec import BadFrame
+from raftlog.util.event_loop import Wakeup
 
 _SLICE_QUERIES = 128
 """Max queries to run in a row before yielding to other tasks."""
@@ -89,8 +90,8 @@ class ClientStream:
         self._client_done = False
         """Whether the client has finished sending. Pending results are still delivered."""
         self._presence = _Presence(dispatcher.open_streams)
-        self._has_work = asyncio.Event()
-        self._has_room = asyncio.Event()
+        self._has_work = Wakeup()
+        self._has_room = Wakeup()
         self._checks = CallChecks(dispatcher, permit)
         self._queries = StreamQueries(
             node, limits, self._checks, self._answer, self._has_work.set, self._presence

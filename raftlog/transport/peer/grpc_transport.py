@@ -39,7 +39,7 @@ from raftlog.transport.peer.port import Inbox
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import TlsFiles
 from raftlog.transport.tls_reload import DialerTls
-from raftlog.util.event_loop import LazyTimer
+from raftlog.util.event_loop import LazyTimer, Wakeup
 
 DELIVER = "/raftlog.pb.Peer/Deliver"
 _DIRECT_RETRY_SECONDS = 10.0
@@ -492,7 +492,7 @@ class SendQueue:
         self._frames: deque[bytes] = deque()
         self._bytes = 0
         self._open = self._finished = False
-        self._changed = asyncio.Event()
+        self._changed = Wakeup()
 
     @property
     def queued_bytes(self) -> int:
