@@ -246,18 +246,29 @@ class PartsReceiver:
         length, content = manifest.parts[number - 1].length, bytearray()
         answered_at = self._now
         while len(content) < length:
-            size = min(self._piece_size.bytes, length - len(content))
+            size = self._piece_size.bytes
+            offsets = range(len(content), length, size)[: self._piece_size.parallel]
+            wanted = [PieceWanted(manifest.id.value, number, at, min(size, length - at)) for at in offsets]
             try:
-                piece = await self._piece(peer, PieceWanted(manifest.id.value, number, len(content), size))
+                content += await self._pieces(peer, wanted)
             except (PeerUnreachable, TimeoutError):
                 self._give_up_if_silent(peer, fetch, self._now - answered_at)
                 await asyncio.sleep(_PAUSE)
                 continue
-            content += piece
             answered_at = self._now
-            if len(piece) != size:
+            if len(content) != offsets[-1] + wanted[-1].length:
                 break  # the part will not fit its checksum
         return bytes(content)
+
+    async def _pieces(self, peer: NodeId, wanted: Sequence[PieceWanted]) -> bytes:
+        """Fetch consecutive pieces concurrently. If one fails, the others are cancelled."""
+        others = [asyncio.create_task(self._piece(peer, piece)) for piece in wanted[1:]]
+        try:
+            return b"".join([await self._piece(peer, wanted[0]), *[await task for task in others]])
+        finally:
+            for task in others:
+                task.cancel()
+            await asyncio.gather(*others, return_exceptions=True)
 
     def _give_up_if_silent(self, peer: NodeId, fetch: Fetch, silent: float) -> None:
         """Raise `PeerUnreachable` if the peer has been silent too long. The current leader gets a longer timeout."""

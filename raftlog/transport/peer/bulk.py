@@ -20,6 +20,7 @@ MAX_PIECE = 1 << 20
 """The max size of a piece in bytes. Manifests and events are not limited by it."""
 _INITIAL_PIECE = 16 << 10
 _MIN_PIECE = 1 << 10
+_PARALLEL_PIECES = 4
 _QUICK_SECONDS = 1.0
 """The time within which a piece must arrive for the piece size to double."""
 
@@ -59,15 +60,19 @@ class PieceSize:
 
     def __init__(self) -> None:
         self.bytes = _INITIAL_PIECE
+        self.parallel = 1
+        """The number of pieces to request at once. One at a time would leave a long, fast link idle."""
 
     def record_arrival(self, length: int, seconds: float) -> None:
         """Record that a piece of `length` bytes arrived, and grow the piece size if it arrived quickly."""
+        if length == MAX_PIECE:
+            self.parallel = _PARALLEL_PIECES if seconds <= _QUICK_SECONDS / _PARALLEL_PIECES else 1
         if seconds <= _QUICK_SECONDS:
             self.bytes = min(MAX_PIECE, max(self.bytes, 2 * length))
 
     def record_failure(self) -> None:
         """Shrink the piece size after a failed request."""
-        self.bytes = max(_MIN_PIECE, self.bytes // 4)
+        self.bytes, self.parallel = max(_MIN_PIECE, self.bytes // 4), 1
 
 
 class SnapshotNotFound(Exception):

@@ -147,6 +147,17 @@ async def test_piece_size_follows_the_connection(rate: int) -> None:
     assert sum(peer.lengths) == 4 << 20, "nothing was sent twice"
 
 
+@pytest.mark.medium
+async def test_pieces_share_round_trips() -> None:
+    here, peer = await open_snapshots(9), SlowPeer(*await take_large_snapshot(16 << 20), 50 * MAX_PIECE)
+    fetching, works = make_fetcher(here, peer, LEADER)
+    fetching.begin(Fetch(LEADER, AT))
+    begun = asyncio.get_running_loop().time()
+    await works.pop()
+    assert here.newest(G0) == peer.manifest
+    assert asyncio.get_running_loop().time() - begun < 8 / 50
+
+
 @pytest.mark.parametrize("leader, waits", [(LEADER, True), (None, True), (FIRST, False)])
 async def test_fetch_waits_for_a_silent_leader_until_another_leads(
     leader: NodeId | None, waits: bool
