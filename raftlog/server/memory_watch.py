@@ -10,8 +10,6 @@ from raftlog.node import Node
 from raftlog.server.context import ServerContext
 from raftlog.util.units import format_size
 
-_SMALL_BYTES = 8 << 20
-"""The size below which stores fit into any memory in which a node can run."""
 _POLL_SECONDS = 0.25
 _COMMAND_SECONDS = 5.0
 _WARNING_SHARE = 0.7
@@ -43,7 +41,7 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
         }
         used = sum(usage.used for usage in usages.values())
         # Reading the limit from its files costs as much as a write.
-        if used < _SMALL_BYTES or (use := context.ports.memory_use()) is None:
+        if not used or (use := context.ports.memory_use()) is None:
             continue
         budget = int(_QUOTA_SHARE * use.limit)
         if 2 * min(used, use.used) < budget or sum(usage.limit for usage in usages.values()) <= budget:

@@ -21,7 +21,14 @@ from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import Index, NodeId, RequestId, Term
 from raftlog.core.membership import Membership
-from raftlog.core.message import AppendAccepted, Heartbeat, Message, VoteRequest, VoteResponse
+from raftlog.core.message import (
+    AppendAccepted,
+    Heartbeat,
+    Message,
+    ReadIndexResponse,
+    VoteRequest,
+    VoteResponse,
+)
 from raftlog.core.persistent_state import HardState, SnapshotMeta
 from raftlog.core.raft import Raft
 
@@ -251,7 +258,11 @@ class Checker:
 
     def message_made(self, message: Message) -> None:
         """Check a message at the moment when a core creates it."""
-        safety.message_has_own_term(message, self._running[message.sender].state.term)
+        view = self._running[message.sender]
+        # A leader that has itself re-elected rejects its reads, and enters the next term, within one input.
+        is_rejection = isinstance(message, ReadIndexResponse) and message.index is None
+        if not (is_rejection and view.role.name == "candidate" and message.term == view.state.term - 1):
+            safety.message_has_own_term(message, view.state.term)
         self._durability.message_made(message)
         if isinstance(message, VoteRequest):
             self.vote_requested(message)

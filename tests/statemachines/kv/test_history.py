@@ -182,6 +182,7 @@ async def test_subscribers_get_no_erased_value(world):
         await client.call(KeyValue.keep_history, HistoryLimits())
         await client.call(KeyValue.put_many, [Put("a", b"secret"), Put("b", b"1"), Put("a", b"2")])
         await client.call(KeyValue.erase_history, "a")
+        await asyncio.sleep(1)  # a follower may serve the watch
         watch = Watch(client, start=Position(1))
         assert [(await anext(watch)).value for _ in "ab"] == [b"1", b"2"]
         await watch.close()

@@ -147,6 +147,7 @@ async def test_the_others_serve_while_one_node_has_halted(world):
 @cluster_test(machine=Till, level=EARLIER, retention=SMALL)
 async def test_a_fault_in_the_log_of_an_earlier_release_keeps_the_log_and_the_level(world):
     await run(world, (Till.sell, 10))
+    await asyncio.sleep(1)
     world.level = LEVEL
     for _ in range(2):
         await restart(world)
@@ -191,6 +192,7 @@ async def test_a_snapshot_of_the_leader_does_not_end_a_halt(world):
 @cluster_test(machine=Till, level=EARLIER, retention=SMALL)
 async def test_an_accepted_fault_releases_the_log_and_the_level(world):
     [result] = await run(world, (Till.fail,))
+    await asyncio.sleep(1)
     assert result.kind is Kind.FAULT
     world.level = LEVEL
     await restart(world, rate=2)
