@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -9,10 +10,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from bench import against, failover, groups, growth, large, large_cluster, reads, shards
+from bench import against, failover, groups, growth, large, large_cluster, pauses, reads, shards
 from bench.__main__ import main
+from bench.processes import python
 from bench.systems import SYSTEMS
 from bench.workload import READS, STANDARD
+from jepsen_like.real.network.namespace import NoNamespaces, check_namespace_support
 from tests.support import ROOT
 
 pytestmark = pytest.mark.real
@@ -62,6 +65,20 @@ def test_shards_are_measured(tmp_path: Path) -> None:
     (share,) = run_for_json(tmp_path, shards.main, "--nodes 3 --shards 2 --rounds 1 --seconds 0.5")
     assert list(share["micros"]) == ["single", "batched", "bulk"]
     assert share["disk_bytes"] > 0
+
+
+@pytest.mark.slow
+def test_pauses_are_measured_behind_a_network(tmp_path: Path) -> None:
+    try:
+        check_namespace_support()
+    except NoNamespaces as error:
+        pytest.skip(str(error))
+    if subprocess.run(["unshare", "--net", "true"], check=False).returncode:
+        pytest.skip("this container has no network namespaces")
+    arguments = f"20ms bench.pauses --keys 100 --rate 50 --rounds 1 --seconds 0.3 --json --dir {tmp_path}"
+    rows = json.loads(subprocess.check_output(python("bench.network", *arguments.split()), cwd=ROOT))
+    assert tuple(row["during"] for row in rows) == pauses.EVENTS
+    assert min(row["p50_ms"] for row in rows) >= 40, "a write takes two round trips"
 
 
 @pytest.mark.slow

@@ -258,11 +258,11 @@ class Checker:
 
     def message_made(self, message: Message) -> None:
         """Check a message at the moment when a core creates it."""
-        view = self._running[message.sender]
+        state = self._running[message.sender].state
         # A leader that has itself re-elected rejects its reads, and enters the next term, within one input.
         is_rejection = isinstance(message, ReadIndexResponse) and message.index is None
-        if not (is_rejection and view.role.name == "candidate" and message.term == view.state.term - 1):
-            safety.message_has_own_term(message, view.state.term)
+        if not (is_rejection and state.vote == state.node and message.term == state.term - 1):
+            safety.message_has_own_term(message, state.term)
         self._durability.message_made(message)
         if isinstance(message, VoteRequest):
             self.vote_requested(message)

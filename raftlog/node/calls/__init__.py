@@ -2,6 +2,7 @@
 
 - `proposals`, `batches`, `forwarding`: queue commands, then propose them or forward them to the leader.
 - `leader_feed`, `command_gate`: let a state machine see the queued commands, and hold new commands back.
+- `dry_runs`: lets a state machine try a command before the command enters the log.
 - `command_versions`: rejects commands that some members could not apply.
 - `handler_gate`: declares the handlers of events, and pushes back when their backlog is full.
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.

@@ -5,5 +5,6 @@
 - `codec`: the protobuf wire format.
 - `handshake`: the rules for which nodes may connect.
 - `grpc_transport`, `grpc_receiver`, `grpc_bulk`: the gRPC implementations.
+- `loss_detector`: decides when a peer counts as lost.
 - `connection_log`: deduplicated logging of connection changes.
 """
