@@ -253,6 +253,13 @@ class Raft:
             self.role.on_leader_lost()
             self._report_leadership(f"lost its connections to {node:016x}")
 
+    def quorum_lost(self, now: Micros) -> None:
+        """Report that this node has no connections to a quorum, and so go back to waiting for a timeout."""
+        self._advance_clock(now)
+        if self.state.hurries and isinstance(self.role, Follower | PreCandidate):
+            self.state.hurries_until = self.state.now
+            self._transition(Follow(None, "has lost the other voters too"))
+
     def storage_done(self, hard_state: HardState | None, last: EntryId | None, now: Micros) -> None:
         """Report that the oldest incomplete write is synced, with its hard state and its last entry."""
         state = self.state

@@ -123,6 +123,11 @@ class Peers:
         """Record that a copy of a peer's data directory runs at `address`."""
         self._copies.record_refused(node, address, self._context.clock.monotonic())
 
+    def stream_opened(self, peer: NodeId) -> None:
+        """Let clients repeat the commands that were forwarded to `peer`, instead of waiting for a lost reply."""
+        for replica in self._replicas.values():
+            replica.proposals.abandon_repeatable_forwards(peer)
+
     def peer_lost(self, peer: NodeId) -> None:
         """Let the groups that `peer` leads elect a successor, if this node still reaches a quorum.
 
@@ -130,7 +135,10 @@ class Peers:
         """
         reached = self._transport.connected | {self._replicas[META_GROUP].raft.state.node}
         for replica in self._replicas.values():
-            if replica.raft.leader == peer and replica.membership.quorum.agrees(reached.__contains__):
+            if not replica.membership.quorum.agrees(reached.__contains__):
+                replica.raft.quorum_lost(self._context.clock.monotonic())
+                replica.context.schedule_full_run()
+            elif replica.raft.leader == peer:
                 replica.on_leader_lost(peer)
 
     @property

@@ -14,7 +14,7 @@ from typing import Self
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.testing.loop import MICROS
 from raftlog.testing.network import SimNetwork, host_of
-from raftlog.transport.backoff import Backoff
+from raftlog.transport.backoff import PeerBackoff
 from raftlog.transport.limits import FRAME_OVERHEAD, Lane, TransportLimits
 from raftlog.transport.peer.bulk import (
     PeerUnreachable,
@@ -33,7 +33,7 @@ from raftlog.transport.peer.handshake import (
     WireIdentity,
     check_welcome,
 )
-from raftlog.transport.peer.loss_detector import STABLE_SECONDS, LossDetector
+from raftlog.transport.peer.loss_detector import LossDetector
 from raftlog.transport.peer.port import Inbox
 
 _BYTES_PER_MICRO = 100
@@ -73,7 +73,7 @@ class SimTransport:
         self._closed = False
         self._crashed = False
         self._context = copy_context()
-        self.losses = LossDetector(self._detect_later, self._report_loss)
+        self.losses = LossDetector(self._detect_later, self._report_loss, self._report_stream)
         network.listen("peer", address, self)
 
     @property
@@ -203,6 +203,10 @@ class SimTransport:
     def _report_loss(self, peer: NodeId) -> None:
         if peer in self._senders and self._inbox is not None:
             self._inbox.peer_lost(peer)
+
+    def _report_stream(self, peer: NodeId) -> None:
+        if peer in self._senders and self._inbox is not None:
+            self._inbox.stream_opened(peer)
 
     def forget_incoming(self, arrival: "_IncomingStream") -> None:
         """Unregister an incoming stream that has ended."""
@@ -347,7 +351,7 @@ class _Sender:
         self.lane = lane
         self.host = owner.host
         self._peer = peer
-        self._backoff = Backoff()
+        self._backoff = PeerBackoff()
         self._attempt: object = None
         self._stream: _OutgoingStream | None = None
         self._stopped = False
@@ -409,14 +413,12 @@ class _Sender:
         """Redial after the peer has closed `arrival`, if that is the other end of the current stream."""
         if self._stream is not None and self._stream.arrival is arrival:
             network = self.owner.network
-            was_stable = network.loop.micros >= self._stream.opened_at + STABLE_SECONDS * MICROS
+            if network.resets != "none":
+                self._backoff.stream_ended((network.loop.micros - self._stream.opened_at) / MICROS)
             self._stream.end()
             self._stream = None
             self._report(f"node {self._peer:016x} at {self.address} hung up: {reason}")
-            if was_stable and network.resets != "none":
-                self.owner.call_later(0, self.dial)
-            else:
-                self._dial_later()
+            self._dial_later()
 
     def stop(self) -> None:
         """Close the stream and stop dialling, because the peer was removed."""

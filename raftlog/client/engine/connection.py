@@ -11,6 +11,9 @@ from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, 
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
 
+_SUSPECT_SECONDS = 0.4
+"""How long other nodes may go on naming a dead leader."""
+
 
 class LinkUser(Protocol):
     """The callbacks through which a `Connection` exchanges frames with its engine."""
@@ -79,6 +82,8 @@ class Connection:
         """A callback that wakes the send loop. Bound directly to `Wakeup.set`, because it runs for every call."""
         self._avoid_until: dict[str, float] = {}
         """For each address that failed to connect, the time until which a working node is not left for it."""
+        self._suspect = "", 0.0
+        """The address of the last link that broke, and until when redirects to it are ignored."""
         self.address = ""
         """The address of the current link, or of the last link."""
         self.connected = False
@@ -121,9 +126,12 @@ class Connection:
 
     def reachable(self, address: str) -> bool:
         """Return whether `address` is worth moving to, which is false for a while after dialing it failed."""
-        return self._avoid_until.get(address, 0.0) <= self._loop.time() and not self._addresses.avoids(
-            address
-        )
+        return self._avoid_until.get(address, 0.0) <= self._loop.time() and not self.avoids(address)
+
+    def avoids(self, address: str) -> bool:
+        """Return whether a redirect to `address` would probably cost a timeout, as at the proxy of a dead node."""
+        suspect, until = self._suspect
+        return (address == suspect and self._loop.time() < until) or self._addresses.avoids(address)
 
     def set_members(self, members: Sequence[str]) -> None:
         """Adopt the member addresses that the current node reported."""
@@ -291,7 +299,11 @@ class Connection:
             try:
                 await link.send(frame)
             except LinkBroken as error:
-                self._end(str(error))
+                self._on_broken(error)
+
+    def _on_broken(self, error: LinkBroken) -> None:
+        self._suspect = self.address, self._loop.time() + _SUSPECT_SECONDS
+        self._end(str(error))
 
     async def _announce_return(self, link: Link) -> None:
         if self._may_return and (frame := self._user.farewell_frame()) is not None:
@@ -318,7 +330,7 @@ class Connection:
                 self._wakeup.set()
             self._end(f"{self.address} ended the stream")
         except LinkBroken as error:
-            self._end(str(error))
+            self._on_broken(error)
         except BadFrame as error:
             self._end(f"{self.address} sent a malformed frame: {error}")
         finally:

@@ -647,7 +647,7 @@ class Engine:
         self._connection.record_refusal()
         if reason.leader is None or reason.leader == self._connection.address or not self._follows_hints:
             return False
-        if self._picker.avoids(reason.leader):
+        if self._connection.avoids(reason.leader):
             return False
         self._connection.move_to(reason.leader)
         return True

@@ -119,6 +119,12 @@ class Forwards:
         for id in list(self._sent):
             self._finish(id, LOST)
 
+    def abandon_repeatable(self, leader: NodeId) -> None:
+        """Report an unknown outcome for the forwards to `leader` whose commands all have a session or a key."""
+        for id, sent in list(self._sent.items()):
+            if sent.leader == leader and all(command.client_id for command in sent.calls.commands):
+                self._finish(id, LOST)
+
     def _finish(self, id: RequestId, result: Result) -> None:
         self._forget(id).calls.reject(result)
 

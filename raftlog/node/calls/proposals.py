@@ -422,6 +422,9 @@ class ProposalQueue:
             self._abandon_proposals(LOST)
         self._forwards.expire_overdue(now, self._raft.leader)
 
+    def abandon_repeatable_forwards(self, leader: NodeId) -> None:
+        self._forwards.abandon_repeatable(leader)
+
     def abandon_forwards(self) -> None:
         """Report the outcome of all forwarded commands as unknown."""
         self._forwards.abandon()

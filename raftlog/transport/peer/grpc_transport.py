@@ -20,7 +20,7 @@ import grpc.aio
 from raftlog.core.ids import Boot, ClusterId, NodeId
 from raftlog.transport import direct
 from raftlog.transport.address import host_of, normalize_host
-from raftlog.transport.backoff import Backoff
+from raftlog.transport.backoff import PeerBackoff
 from raftlog.transport.grpc_errors import (
     GRPC_FAILURES,
     connection_lost,
@@ -34,7 +34,7 @@ from raftlog.transport.peer.codec import WANTS_RECEIPT, decode_welcome, encode_h
 from raftlog.transport.peer.connection_log import ConnectionLog, OnEvent, ignore
 from raftlog.transport.peer.grpc_receiver import PeerService
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity, check_welcome
-from raftlog.transport.peer.loss_detector import STABLE_SECONDS, LossDetector
+from raftlog.transport.peer.loss_detector import LossDetector
 from raftlog.transport.peer.port import Inbox
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import TlsFiles
@@ -85,7 +85,7 @@ class GrpcTransport:
         self.admission = Admission(identity)
         """The rules for accepting peers, shared with the node's other peer services."""
         self._reporter = ConnectionLog(on_event)
-        self._losses = LossDetector(self._call_later, self._report_loss)
+        self._losses = LossDetector(self._call_later, self._report_loss, self._report_stream)
         self._receiver = PeerService(
             self.admission, self._limits, ConnectionLog(on_event), self.fail, self._losses
         )
@@ -192,6 +192,10 @@ class GrpcTransport:
         if peer in self._peers and self._receiver.inbox is not None:
             self._receiver.inbox.peer_lost(peer)
 
+    def _report_stream(self, peer: NodeId) -> None:
+        if peer in self._peers and self._receiver.inbox is not None:
+            self._receiver.inbox.stream_opened(peer)
+
     def _certified_host(self, address: str) -> str:
         """Return the host name that the certificate of the member at `address` must carry."""
         return normalize_host(self._name) if self._name else host_of(self._routes.get(address, address))
@@ -293,11 +297,9 @@ class Sender:
         self._reporter = reporter
         self._is_paced = is_paced
         self._receipt: asyncio.Task[None] | None = None
-        self._backoff = Backoff()
+        self._backoff = PeerBackoff()
         self._losses = losses
         self._is_routed = is_routed
-        self._opened_at: float | None = None
-        """When the current or last dial was welcomed, if it was."""
         # A direct connection would bypass the tunnel or proxy that a route names.
         self._metadata = None if is_routed else direct.REQUEST_OFFER
         self._max_queued_bytes = limits.queue_bytes(lane)
@@ -331,20 +333,19 @@ class Sender:
             finally:
                 await channel.close()
             raise_if_cancelled()
-            opened_at, self._opened_at = self._opened_at, None
-            if opened_at is None or asyncio.get_running_loop().time() < opened_at + STABLE_SECONDS:
-                await asyncio.sleep(self._backoff.next())
+            await asyncio.sleep(self._backoff.next())
 
     async def _run_stream(self, channel: grpc.aio.Channel) -> None:
         """Open one stream, send frames until it fails, and log the reason."""
         call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(DELIVER)(
             metadata=self._metadata
         )
+        clock, opened_at = asyncio.get_running_loop().time, None
         try:
             boot = await self._handshake(call)
             self._admission.outgoing_opened(self._peer, boot)
             self._losses.stream_opened(self._peer)
-            self._opened_at = asyncio.get_running_loop().time()
+            opened_at = clock()
             try:
                 if offer := direct.offer_in(await call.initial_metadata()):
                     await self._send_with_offer(call, offer)
@@ -353,11 +354,12 @@ class Sender:
             finally:
                 self._admission.outgoing_closed(self._peer, boot)
                 self._losses.stream_closed(self._peer)
+                self._backoff.stream_ended(clock() - opened_at)
         except StreamLost as lost:
             self._report(str(lost))
         except GRPC_FAILURES as error:
             reason = await end_reason(error, call)
-            if self._opened_at is None:
+            if opened_at is None:
                 self._losses.dial_failed(self._peer, is_proxy_down=self._is_routed and "refused" in reason)
             # While the peer is down the reason varies (refused, timed out, no route). One cause keeps it to one log
             # line.

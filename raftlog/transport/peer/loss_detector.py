@@ -8,8 +8,6 @@ from raftlog.core.ids import NodeId
 
 RECONNECT_SECONDS = 0.3
 """How long a dial may stay without a response. The address of a deleted container does not even refuse."""
-STABLE_SECONDS = 1.0
-"""A stream that has lasted this long is dialed again without a delay."""
 
 
 class LossDetector:
@@ -23,10 +21,14 @@ class LossDetector:
     """
 
     def __init__(
-        self, call_later: Callable[[float, Callable[[], None]], object], on_lost: Callable[[NodeId], None]
+        self,
+        call_later: Callable[[float, Callable[[], None]], object],
+        on_lost: Callable[[NodeId], None],
+        on_connected: Callable[[NodeId], None],
     ) -> None:
         self._call_later = call_later
         self._on_lost = on_lost
+        self._on_connected = on_connected
         self._streams = Counter[NodeId]()
         self._failed: dict[NodeId, bool] = {}
         """The peers to which a dial has failed since a stream opened, and whether a proxy was to blame."""
@@ -37,6 +39,7 @@ class LossDetector:
         self._streams[peer] += 1
         self._failed.pop(peer, None)
         self._outages.pop(peer, None)
+        self._call_later(0.0, partial(self._on_connected, peer))
 
     def stream_closed(self, peer: NodeId) -> None:
         self._streams[peer] -= 1

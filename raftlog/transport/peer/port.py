@@ -39,6 +39,10 @@ class Inbox(Protocol):
         """
         ...
 
+    def stream_opened(self, peer: NodeId) -> None:
+        """Handle a new stream to or from a peer. Frames may have been lost with the previous stream."""
+        ...
+
     def peer_lost(self, peer: NodeId) -> None:
         """Handle the loss of all connections to a peer that cannot be reconnected. The peer may still be alive."""
         ...

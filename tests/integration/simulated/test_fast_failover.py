@@ -113,3 +113,28 @@ async def test_a_lease_outlasts_refused_connections(world):
     world.network.isolate(old.name, [host.name for host in others])
     await until(lambda: any(core_of(host).leads for host in others), timeout=1.15)
     assert not has_lease(world, role)
+
+
+@cluster_test()
+async def test_a_forward_that_a_reset_has_lost_is_repeated_promptly(world):
+    leader, follower = leader_of(world), follower_of(world)
+    async with client_of(world, "c", [follower], follow=False) as client:
+        await client.call(Tally.add, "x", 1)
+        for total in range(2, 22):
+            await asyncio.sleep(0.5)
+            write = asyncio.create_task(client.options(deadline=0.5).call(Tally.add, "x", 1))
+            await asyncio.sleep(world.random.random() / 300)
+            world.random.choice([*world.network._across(leader.name, follower.name)]).sever("reset")
+            assert await write == total
+
+
+@cluster_test()
+async def test_a_client_does_not_return_to_a_dead_leader_whose_address_is_silent(world):
+    await asyncio.sleep(2)
+    async with client_of(world, "c") as client:
+        for _ in range(3):
+            await client.call(Tally.add, "x", 1)
+        old = leader_of(world)
+        await old.crash()
+        world.network.hang(old.name)
+        await client.options(deadline=0.6).call(Tally.add, "x", 1)

@@ -55,6 +55,9 @@ class Mailbox(ChangeNotifier):
     lost: list[NodeId] = field(default_factory=list)
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
+    def stream_opened(self, peer: NodeId) -> None:
+        self.notify()
+
     def peer_lost(self, peer: NodeId) -> None:
         self.lost.append(peer)
         self.notify()
