@@ -18,7 +18,6 @@ the group available meanwhile:
 """
 
 from collections.abc import Sequence
-from functools import cached_property
 
 import msgspec
 
@@ -48,7 +47,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     """The node's leadership priority. Leadership moves to a healthy voter with the highest priority."""
 
 
-class Membership(msgspec.Struct, frozen=True, array_like=True, dict=True):
+class Membership(msgspec.Struct, frozen=True, array_like=True):
     """The voters and learners of a group (Raft's "configuration").
 
     While `outgoing` is not empty the membership is joint: decisions need a majority of both `voters` and
@@ -95,7 +94,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         )
         return cls(voters=tuple(member.id for member in members), members=tuple(voters))
 
-    @cached_property
+    @property
     def quorum(self) -> Quorum:
         """The quorum that commits entries and elects leaders under this membership."""
         return Quorum.of(self.voters, self.outgoing)

@@ -5,7 +5,7 @@ The core uses quorums to count votes, acknowledged entries and matching digests.
 
 from collections.abc import Callable, Iterable
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, lru_cache
 
 import msgspec
 
@@ -65,7 +65,7 @@ class Quorum(msgspec.Struct, frozen=True, dict=True):
     @staticmethod
     def of(incoming: Iterable[NodeId], outgoing: Iterable[NodeId] = ()) -> "Quorum":
         """Return the quorum of these voter ids, which may be in any order."""
-        return Quorum(Majority(tuple(sorted(incoming))), Majority(tuple(sorted(outgoing))))
+        return _quorum_of(tuple(incoming), tuple(outgoing))
 
     @cached_property
     def voters(self) -> tuple[NodeId, ...]:
@@ -92,3 +92,9 @@ class Quorum(msgspec.Struct, frozen=True, dict=True):
     def agrees(self, predicate: Callable[[NodeId], bool]) -> bool:
         """Return whether the voters for which `predicate` is true form a quorum."""
         return self.vote(predicate) is VoteResult.WON
+
+
+@lru_cache
+def _quorum_of(incoming: tuple[NodeId, ...], outgoing: tuple[NodeId, ...]) -> Quorum:
+    """Build a quorum. Cached, because a leader needs the same quorum for every acknowledgement."""
+    return Quorum(Majority(tuple(sorted(incoming))), Majority(tuple(sorted(outgoing))))

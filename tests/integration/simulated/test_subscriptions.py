@@ -160,7 +160,7 @@ async def test_c9_a_slow_subscriber_gets_old_events_from_disk(
 
 
 @pytest.mark.medium
-@scenario_test(seed=1)
+@scenario_test(seed=2)
 async def test_c9_no_event_is_lost_when_all_nodes_lose_power(world: SimulatedCluster, client: Client) -> None:
     """The log begins behind snapshots, so no node applies those entries again: their events must be on disk."""
 

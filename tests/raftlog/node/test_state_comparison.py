@@ -151,12 +151,13 @@ async def test_fence_survives_crashes_during_the_restore(world: SimulatedCluster
     await wait_for_equal_states(world)
     wrong = follower_of(world)
     corrupt_state(wrong)
-    await add(world, 45)  # and one more, of the wrong state
+    adding = asyncio.create_task(add(world, 45))  # and one more, of the wrong state
     await until(lambda: bool(fence_reason(wrong)))
     for _ in range(3):
         await wrong.crash()
         await wrong.start()
         await asyncio.sleep(0.05)
+    await adding
     await add(world, 3)
     await wait_for_equal_states(world)
     await add(world, 1)

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 import pytest
 
 from jepsen_like.faults import AnyFault, DamageSnapshot, DiskFull, Failpoint, Kill, Partition, Squall
@@ -46,8 +47,9 @@ def test_a_snapshot_transfer_survives_a_broken_connection() -> None:
     breaks = Squall(
         at=START + 3 * SECOND, weather=NetworkConditions(delay=(100, 400), breaks=0.1), span=6 * SECOND
     )
-    seen = run_recorded(scene(away, breaks, size=4_000, span=10 * SECOND))
-    assert seen.run.coverage.get("effect/transfer-broken", 0) >= 1
+    plan = scene(away, breaks, size=4_000, span=10 * SECOND)
+    runs = (run_recorded(msgspec.structs.replace(plan, seed=seed)) for seed in range(1, 9))
+    seen = next(seen for seen in runs if seen.run.coverage.get("effect/transfer-broken"))
     assert counts(seen, "transfer-resumed") >= [1]
 
 

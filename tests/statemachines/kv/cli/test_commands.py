@@ -175,7 +175,11 @@ def test_a_cluster_of_another_machine_is_refused(tmp_path: Path) -> None:
     with serving_node(tmp_path / "n1", "--machine", "statemachines.counter:Counter") as address:
         assert raftlog("init", address).code == 0
         done = kv(address, "put", "k", "v")
-    assert (done.code, done.error) == (FAILED, "this cluster runs Counter, not KeyValue; nothing was done")
+    assert (done.code, done.error) == (
+        FAILED,
+        "this cluster runs Counter, not KeyValue; nothing was done. "
+        'This command works with a subclass that sets name = "KeyValue"',
+    )
 
 
 @pytest.mark.medium
