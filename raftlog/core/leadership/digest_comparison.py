@@ -95,17 +95,18 @@ class DigestComparison:
         return own.latest if self.disputed is None else own.checkpoint(self.disputed)
 
     def agreed_checkpoints(self, quorum: Quorum, own: Digests) -> tuple[Checkpoint, ...]:
-        """Return checkpoints on which a quorum agrees with the leader: at the disputed index, or else the newest.
+        """Return checkpoints on which a quorum agrees with the leader: at the disputed index, and the newest.
 
         The newest is accompanied by an aligned checkpoint, because a busy follower may already have dropped the
         newest.
         """
         newest = 0 if own.latest is None else own.latest.index
         agreed = quorum.committed(lambda node: newest if node == self._node else self._agreed_index(node))
+        candidates = [own.aligned_before(agreed), own.checkpoint(agreed)]
         if self.disputed is not None:
             checkpoint = own.checkpoint(self.disputed) if self.disputed <= agreed else None
-            return () if checkpoint is None else (checkpoint,)
-        candidates = (own.aligned_before(agreed), own.checkpoint(agreed))
+            # A follower that has restarted from a later snapshot has no digest at the disputed index.
+            candidates = [] if checkpoint is None else [checkpoint, *candidates]
         return tuple(dict.fromkeys(checkpoint for checkpoint in candidates if checkpoint is not None))
 
     def _agreed_index(self, node: NodeId) -> Index:

@@ -145,14 +145,16 @@ async def test_results_of_a_replaced_state_are_withheld(world: SimulatedCluster)
 
 
 @pytest.mark.medium
+@pytest.mark.parametrize("delay", [0, 0.03], ids=["before the fence is durable", "afterwards"])
 @cluster_test(seed=13, retention=SMALL)
-async def test_fence_survives_crashes_during_the_restore(world: SimulatedCluster) -> None:
+async def test_fence_survives_crashes_during_the_restore(world: SimulatedCluster, delay: float) -> None:
     await add(world, 145)  # it has snapshots of its own by now
     await wait_for_equal_states(world)
     wrong = follower_of(world)
     corrupt_state(wrong)
     adding = asyncio.create_task(add(world, 45))  # and one more, of the wrong state
     await until(lambda: bool(fence_reason(wrong)))
+    await asyncio.sleep(delay)
     for _ in range(3):
         await wrong.crash()
         await wrong.start()
