@@ -376,6 +376,10 @@ class SnapshotWatch:
             case Renamed(old=old, new=new):
                 self._touched |= is_manifest(old) or is_manifest(new)
                 self._forget(old)
+                if new.endswith(".part.bad"):  # a quarantine renames the parts before the manifest
+                    self._update(
+                        [stored for stored in self._durable if old not in stored.manifest.part_names]
+                    )
             case NameRemoved(name=name):
                 self._touched |= is_manifest(name)
                 self._forget(name)
