@@ -177,8 +177,10 @@ def test_a_cluster_of_another_machine_is_refused(tmp_path: Path) -> None:
         done = kv(address, "put", "k", "v")
     assert (done.code, done.error) == (
         FAILED,
-        "this cluster runs Counter, not KeyValue; nothing was done. "
-        'This command works with a subclass that sets name = "KeyValue"',
+        (
+            "this cluster runs Counter, not KeyValue; nothing was done. "
+            'This command works with a subclass that sets name = "KeyValue"'
+        ),
     )
 
 
