@@ -58,7 +58,8 @@ def test_every_difference_between_states_is_found(seed: int) -> None:
     (found,) = comparison.differences
     assert found.node == N3
     assert found.first <= began <= found.last, f"seed {seed}: it began at {began}"
-    (decided,) = comparison.agreed_checkpoints(THREE, own)
+    decided = comparison.agreed_checkpoints(THREE, own)[0]
+    assert own.latest in comparison.agreed_checkpoints(THREE, own), "for a follower that has restarted since"
     assert digests_up_to(behind, began).at(decided.index) not in (None, decided.digest), (
         "it cannot tell that it is meant"
     )
