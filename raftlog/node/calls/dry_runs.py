@@ -28,7 +28,7 @@ class _Batch(NamedTuple):
 
 
 class DryRuns:
-    """The commands of one group that wait for their own dry run, or for that of an earlier command.
+    """A queue in which the leader tries costly commands, and rolls them back, before they enter the log.
 
     A *round* begins when all earlier commands are applied, and tries the batches that are waiting by then.
 
