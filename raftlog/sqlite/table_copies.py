@@ -8,7 +8,7 @@ replica decides alike. The decision is part of a command's result: changing a ru
 import re
 import sqlite3
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import groupby, product
 from typing import NamedTuple
 
@@ -49,8 +49,8 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
     """Return a copy of `table`, or None if there is no copy or no row of another table refers to `table`.
 
     A copy was filled from the original and is no ordinary child table, or it has a temporary name, or it is younger
-    and has the original's keys or values. `filled` has the tables that were filled from `table`. Both are in lower
-    case. The tables in `ignored` are never copies.
+    and has the original's keys, values or size. `filled` has the tables that were filled from `table`. Both are in
+    lower case. The tables in `ignored` are never copies.
     """
     listing = "select name from sqlite_schema where type = 'table' and rootpage order by rowid"
     names = {name.lower(): name for (name,) in run(listing).fetchall()}
@@ -72,17 +72,20 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
     # The copy of a table that refers to itself refers to the original. Other children are rarely copies.
     own_keys = [key.columns for _, key in _foreign_keys(run, original, [table])]
     children = {key.child for key in keys_to[table] if key.columns not in own_keys}
+    # A junction table links the original to tables that are in use, and that often have as many rows by chance.
+    linked = {names[parent] for parent, to in keys_to.items() if any(key.child in children for key in to)}
     copies = list[TableCopy]()
     tables = [name for name in names.values() if name not in ignored and not name.startswith(_INTERNAL)]
     younger = list(names.values())[list(names).index(table) + 1 :]
     referenced = keys[0].parent_columns
+    samples = cache(lambda name: list(_text_samples(run, name)))
     for name in tables:
         is_named, is_filled = _is_named_after(name.lower(), table), name.lower() in filled
         if name == original:
             continue
         if not (is_named or is_filled or name in younger):
             is_alike = name not in children and _has_same_shape(run, original, name)
-            if is_alike and _has_same_column(run, original, name, is_younger=False):
+            if is_alike and _has_same_column(run, samples, original, name, is_younger=False):
                 copies.append(TableCopy(name, is_successor=False))
             continue
         has_same_rows = partial(_has_same_rows, run, referenced, original, name)
@@ -98,6 +101,10 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
             )
         elif is_filled:
             is_copy = _share_most_columns(run, original, name) or not _is_trivial(run, name)
+        elif (is_named or _is_last_filled(run, tables, name, keys_to.get(name.lower(), ()))) and (
+            name not in linked and _may_be_rewritten(run, original, name)
+        ):
+            is_copy = True
         else:
             # Small tables often have the same keys by chance, so these need a further sign.
             is_suspect = is_named or name == tables[-1] or _count(run, original) >= _DISTINCTIVE_ROWS
@@ -105,7 +112,9 @@ def find_copy(run: Run, table: str, filled: Collection[str], ignored: Collection
                 by_key=_has_same_shape(run, original, name)
             )
         if is_copy or (
-            name not in children and not is_filled and _has_same_column(run, original, name, is_younger=True)
+            name not in children
+            and not is_filled
+            and _has_same_column(run, samples, original, name, is_younger=True)
         ):
             copies.append(TableCopy(name, is_successor=False))
     return max(reversed(copies), key=lambda copy: copy.is_successor, default=None)
@@ -166,35 +175,53 @@ def _has_same_keys(run: Run, referenced: Sequence[str], original: str, copy: str
     return not _any_child(run, as_child, f"not {_has_parent(as_child, original)}")
 
 
-def _has_same_column(run: Run, original: str, copy: str, *, is_younger: bool) -> bool:
-    """Return whether two tables share most texts of a column, whatever their keys.
+def _has_same_column(
+    run: Run, samples: Callable[[str], list[set[object]]], original: str, copy: str, *, is_younger: bool
+) -> bool:
+    """Return whether two tables share most texts of a column, whatever their keys."""
+    if not _may_succeed(run, original, copy):
+        return False
+    enough = 1 if is_younger and _count(run, original) == _count(run, copy) else _DISTINCTIVE_TEXTS
+    return any(
+        len(old & new) >= enough and 2 * len(old & new) > len(old | new)
+        for old, new in product(samples(original), samples(copy))
+    )
 
-    A table without a key cannot succeed the original, and a table that a trigger mentions is a history.
-    """
 
-    def samples(table: str) -> Iterator[set[object]]:
-        for column in map(quoted, _columns(run, table)):
-            # Unrelated tables that were filled together agree in their dates.
-            texts = run(
-                f"select cast(lower(substr({column}, 1, {_SAMPLE_BYTES})) as blob) from {quoted(table)} "
-                f"where typeof({column}) = 'text' and {column} not like '____-__-__%' order by 1 limit {_SAMPLE_ROWS}"
-            ).fetchall()
-            if 2 * len(set(texts)) > len(texts):
-                yield set(texts)
+def _text_samples(run: Run, table: str) -> Iterator[set[object]]:
+    """Yield the first texts of each column whose texts mostly differ."""
+    for column in map(quoted, _columns(run, table)):
+        # Unrelated tables that were filled together agree in their dates.
+        texts = run(
+            f"select cast(lower(substr({column}, 1, {_SAMPLE_BYTES})) as blob) from {quoted(table)} "
+            f"where typeof({column}) = 'text' and {column} not like '____-__-__%' order by 1 limit {_SAMPLE_ROWS}"
+        ).fetchall()
+        if 2 * len(set(texts)) > len(texts):
+            yield set(texts)
 
+
+def _may_succeed(run: Run, original: str, copy: str) -> bool:
+    """Return whether `copy` has a unique key and a similar number of rows, and is no history that a trigger fills."""
     if not (
         _primary_key(run, copy) or any(_is_unique(run, copy, [column]) for column in _columns(run, copy))
     ):
         return False
     fewer, more = sorted((_count(run, original), _count(run, copy)))
     triggers = "select 1 from sqlite_schema where type = 'trigger' and instr(lower(sql), lower({}))"
-    if 2 * fewer <= more or run(triggers.format(quoted(copy, "'"))).fetchall():
-        return False
-    enough = 1 if is_younger and fewer == more else _DISTINCTIVE_TEXTS
-    return any(
-        len(old & new) >= enough and 2 * len(old & new) > len(old | new)
-        for old, new in product(samples(original), samples(copy))
+    return 2 * fewer > more and not run(triggers.format(quoted(copy, "'"))).fetchall()
+
+
+def _may_be_rewritten(run: Run, original: str, copy: str) -> bool:
+    """Return whether `copy` may hold the rows of `original`, if a program has changed every key and value."""
+    return _may_succeed(run, original, copy) and (
+        _count(run, original) == _count(run, copy) or set(_columns(run, original)) <= set(_columns(run, copy))
     )
+
+
+def _is_last_filled(run: Run, tables: Sequence[str], table: str, keys: Sequence[_ForeignKey]) -> bool:
+    """Return whether each table after `table` is empty, or refers to `table` through one of `keys`."""
+    children = {key.child for key in keys}
+    return all(name in children or not _count(run, name) for name in tables[tables.index(table) + 1 :])
 
 
 def _is_trivial(run: Run, table: str) -> bool:

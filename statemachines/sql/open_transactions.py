@@ -161,6 +161,8 @@ class OpenTransactions:
             txn.steps.pop()
             self._release_state(txn)
             txn = self._find(transaction, number, earlier_steps, options.epoch)
+        if txn.transaction.foreign_keys and not transaction.foreign_keys:
+            _turn_foreign_keys_off(txn)
         self._pipeline.end_stale_dry_run()
         try:
             may_read = not (

@@ -201,6 +201,10 @@ class Connection:
         self.level = "SERIALIZABLE"
         """The name of the isolation level, for libraries that ask."""
         self._foreign_keys = True
+        self._has_enabled_keys = False
+        """Whether foreign keys would be on in `sqlite3`, where they are off at first."""
+        self._expects_keys_off = False
+        """Whether a transaction has ignored `pragma foreign_keys = off`, and the keys would be off in `sqlite3`."""
         self._flags = set[str]()
         """The `FLAGS` that are on."""
         self._functions = RegisteredFunctions()
@@ -677,11 +681,15 @@ class Connection:
             if not kind.foreign_keys:
                 return StepAnswer(["foreign_keys"], [[int(self._foreign_keys)]], -1, 0)
             if self._transaction is None or (self._begun_by_method and self._transaction.is_empty):
-                self._foreign_keys = kind.foreign_keys not in OFF
+                self._foreign_keys = self._has_enabled_keys = kind.foreign_keys not in OFF
                 if self._transaction is not None:
                     self._rollback()
                     self.begin()
+            self._expects_keys_off = (
+                kind.foreign_keys in OFF and self._foreign_keys and not self._has_enabled_keys
+            )
             return empty_result  # within a transaction, SQLite ignores it, too
+        keeps_children = self._expects_keys_off and kind.verb == "drop" and self._may_cascade(step.sql)
         if kind.verb == "savepoint" and self._transaction is None:
             self._begin("deferred")
             self._ends_with_savepoint = True
@@ -692,7 +700,7 @@ class Connection:
                 self._client,
                 step,
                 kind.verb,
-                foreign_keys=self._foreign_keys,
+                foreign_keys=self._foreign_keys and not keeps_children,
                 pragmas=self._transaction_pragmas,
                 limit_factor=self._limit_factor,
                 max_wait=self._max_wait,
@@ -704,7 +712,21 @@ class Connection:
         if self._ends_with_savepoint and transaction.savepoints.releases_all(step.sql):
             self._commit()
             return empty_result
+        if keeps_children:
+            transaction.suspend_foreign_keys()
         return transaction.run_paged(step)
+
+    def _may_cascade(self, drop: str) -> bool:
+        """Return whether another table has a foreign key action on the table that a statement drops."""
+        step = Step(
+            "select 1 from sqlite_schema t, pragma_foreign_key_list(t.name) k where t.type = 'table' "
+            'and lower(k."table") = :parent and lower(t.name) != :parent '
+            "and k.on_delete not in ('NO ACTION', 'RESTRICT') limit 1",
+            {"parent": SqlStatement.of(drop).table},
+        )
+        if (transaction := self._transaction) is None:
+            return bool(self._run_paged(step).rows)
+        return bool(transaction.run(step).rows)
 
     @property
     def _transaction_pragmas(self) -> tuple[str, ...]:

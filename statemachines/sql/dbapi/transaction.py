@@ -244,7 +244,7 @@ class ClientTransaction:
         self._bytes += size
         self._has_writes |= answer.changed
         if answer.without_keys:
-            self._transaction = msgspec.structs.replace(self._transaction, foreign_keys=False)
+            self.suspend_foreign_keys()
         if answer.failure is None and (savepoint := Savepoint.parse(step.sql)) is not None:
             self.savepoints.apply(savepoint)
         if self._state != "recording":
@@ -256,6 +256,10 @@ class ClientTransaction:
             reason = f"{answer.failure.reason}; the whole transaction was undone, begin it again"
             answer.failure = msgspec.structs.replace(answer.failure, reason=reason)
         return _raise_if_failed(answer)
+
+    def suspend_foreign_keys(self) -> None:
+        """Run no foreign key actions in the whole transaction. The commit still checks the references."""
+        self._transaction = msgspec.structs.replace(self._transaction, foreign_keys=False)
 
     def run_paged(self, step: Step) -> StepAnswer:
         """Run a statement, and fetch all pages of its result."""

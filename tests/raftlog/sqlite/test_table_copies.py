@@ -1,11 +1,13 @@
 """A rebuild whose steps arrive one by one keeps the child rows, and a plain drop still cascades."""
 
 import sqlite3
+from contextlib import closing
 from functools import partial
 
 import pytest
 
 from raftlog import Context
+from raftlog.sqlite.table_copies import find_copy
 from statemachines.sql import Sql, SqlError, Statement
 from tests.statemachines.sql import in_process_client
 from tests.statemachines.sql.in_process_client import LocalClient, connect
@@ -24,6 +26,10 @@ RESHAPED = (
     "insert into humans (uid, label) select 'p-' || id, upper(name) from {}"
 )
 """A copy that shares no name and no value with its original."""
+REWRITTEN = (
+    "create table humans (uid text primary key, label); insert into humans values ('x', 'A'), ('y', 'B')"
+)
+"""A copy whose rows have passed through the program."""
 
 
 @pytest.fixture
@@ -84,6 +90,11 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
         "create table backup as select id, name as label from person",
         "create table stash as select id, upper(name) as label from main.[Person]",
         CHANGED,
+        REWRITTEN,
+        REWRITTEN + "; create table later (x)",
+        REWRITTEN + "; create table posts (author references humans); insert into posts values ('x')",
+        REWRITTEN.replace("uid", "id").replace("label", "name") + ", ('z', 'C')",
+        REWRITTEN.replace("humans", "person_new") + "; create table later (x); insert into later values (1)",
         (
             "insert into person values (3, 'cy'), (4, 'di'); create table humans (uid unique, label);"
             "insert into humans values ('x', 'ann'), ('y', 'ben'), ('z', 'di')"
@@ -148,6 +159,40 @@ def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
     connect(client).executescript("delete from person")
     run("drop table person")
     assert references(client) == 0
+
+
+@pytest.mark.parametrize("autocommit", [True, False])
+def test_a_drop_with_foreign_keys_off_deletes_nothing_even_without_a_copy(client, autocommit):
+    connection = connect(client, autocommit=autocommit)
+    connection.execute("pragma foreign_keys = off")
+    for send in (connection.execute, connection.executescript):
+        with pytest.raises(sqlite3.IntegrityError, match="which is missing"), connection:
+            send("drop table person")
+    assert references(client) == 3
+
+
+@pytest.mark.parametrize("before", ["", "pragma foreign_keys = on;"])
+@pytest.mark.parametrize("between", ["", "commit; begin;"])
+def test_a_pragma_that_a_transaction_ignores_keeps_the_rows_that_sqlite3_keeps(client, before, between):
+    refill = "create table person (id integer primary key); insert into person values (1), (2);"
+    script = f"""{before} begin; delete from pet; pragma foreign_keys = off; {between} drop table person;
+        select * from post; {"" if before else refill} commit"""
+    with closing(sqlite3.connect(":memory:")) as original:
+        original.executescript(f"{SCHEMA}; {script}")
+        [(kept,)] = original.execute("select count(*) from post")
+    connection = connect(client, autocommit=True)
+    for sql in script.split(";"):
+        connection.execute(sql)
+    assert references(client) == kept
+
+
+def test_the_texts_of_the_original_are_sampled_once():
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.executescript(f"{SCHEMA}; {REWRITTEN}; {REWRITTEN.replace('humans', 'folk')}")
+        db.execute("create table later as select 1")
+        db.set_trace_callback((statements := []).append)
+        find_copy(db.execute, "person", (), ())
+    assert sum('from "Person" where typeof("name")' in sql for sql in statements) == 1
 
 
 def test_a_restored_replica_knows_the_source_of_a_copy(client, run):
@@ -220,6 +265,12 @@ def test_a_plain_drop_cascades_beside_similar_tables(client, run):
         create virtual table search using fts5 (name); insert into search select name from person
     """)
     run("drop table person")
+    assert references(client) == 0
+
+
+def test_a_plain_drop_cascades_to_a_junction_table(client, run):
+    run(REWRITTEN + "; create table likes (a references person on delete cascade, b references humans)")
+    run("insert into likes values (1, 'x'); drop table person")
     assert references(client) == 0
 
 
