@@ -16,6 +16,7 @@ FIRST_WORDS: Final = 10
 _MAX_CACHED_STATEMENTS = 1000
 _MAX_CACHED_LENGTH = 4000
 _CHANGE_VERBS = ("insert", "update", "delete", "replace")
+_QUOTES = frozenset("\"'`")
 _SUMMARY_FUNCTIONS = ("avg", "count", "sum", "total")
 
 T = TypeVar("T")
@@ -110,6 +111,12 @@ class SqlStatement:
     @lazy
     def has_returning(self) -> bool:
         return "returning" in folded(self.sql) and self.changes_rows and self.contains("returning")
+
+    @lazy
+    def has_from_clause(self) -> bool:
+        """Whether a `select` or an `update` in the text has `from`."""
+        pairs = pairwise(folded(token[0]) for token in self.tokens())
+        return any(word == "from" and before not in ("delete", "distinct") for before, word in pairs)
 
     @lazy
     def needs_single_rows(self) -> bool:
@@ -254,7 +261,8 @@ class SqlStatement:
 
     def _may_mention(self, names: Sequence[str]) -> bool:
         text = folded(self.sql)
-        return any(name in text for name in names)
+        # The text may double a quote in a name.
+        return any(name in text or not _QUOTES.isdisjoint(name) for name in names)
 
 
 def pragma_setting(after: Sequence[str]) -> tuple[str, str]:

@@ -264,6 +264,13 @@ class Database:
         """
         return self._schema.column_types(select)
 
+    def tables_with_reading_triggers(self) -> frozenset[str]:
+        """Return the lower-case names of the tables and views whose writes may fire a trigger with a `from` clause.
+
+        Thread-safe. The result is a hint for the leader's dry runs, on which no command may depend.
+        """
+        return self._schema.tables_with_reading_triggers()
+
     def explained(self, error: sqlite3.Error) -> BaseException:
         """Translate an SQLite error into the exception to raise."""
         return self._connection.explained(error)

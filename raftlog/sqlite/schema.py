@@ -1,22 +1,30 @@
 """`Schema`: what one connection knows about its tables, and the temporary triggers that depend on them."""
 
+import json
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
+from itertools import pairwise
 from typing import Final
 
 from raftlog.core.versions import (
     TYPES_OF_RETURNING,
 )
 from raftlog.sqlite import sql_text
+from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.deterministic_functions import DATE_FUNCTIONS
 from raftlog.sqlite.sql_text import qualify_columns
+from raftlog.sqlite.tokenizer import folded, unquoted
 
 _DEFINITIONS = (
     "select type, tbl_name, sql from sqlite_schema where type in ('table', 'index') and sql is not null"
 )
+_TRIGGERS_AND_CHILDREN = """
+    select cast(json_group_array(json_array(lower(tbl_name), sql)) as blob) from sqlite_schema
+    where name not glob 'raftlog_*' and (type = 'trigger' or type = 'table' and instr(lower(sql), 'references'))
+"""
 _HIDDEN_COLUMN = 1
 """Marks the columns of a virtual table that `*` omits, in `pragma table_xinfo`."""
 _MAX_CACHED_TYPES = 1000
@@ -31,6 +39,9 @@ class Schema:
         self._rules: Final = connection.rules
         self._activity: Final = connection.activity
         self.has_deferred_keys = False
+        self._triggers_and_children = b"[]"
+        self._costly_tables = self._triggers_and_children, frozenset[str]()
+        """The last result of `tables_with_reading_triggers`, with the definitions from which it was computed."""
         self.loads = 0
         """How often the main connection has reloaded its schema. A pooled reader has the count that it last saw."""
         self._cookie = 0
@@ -100,6 +111,27 @@ class Schema:
         )
         return {parent.lower() for parent, child in references if parent.lower() != child.lower()}
 
+    def tables_with_reading_triggers(self) -> frozenset[str]:
+        """Return the tables and views whose writes may fire a trigger with a `from` clause. Thread-safe."""
+        definitions, (known, tables) = self._triggers_and_children, self._costly_tables
+        if definitions is not known:
+            tables = _with_reading_triggers(json.loads(definitions.decode(errors="replace")))
+            self._costly_tables = definitions, tables
+        return tables
+
+    def note_triggers(self) -> None:
+        """Read the definitions on which `tables_with_reading_triggers` depends."""
+        # The result is only a hint, so definitions that exceed the size of a value must not fail a command.
+        with suppress(sqlite3.DataError):
+            cursor = self._connection.execute_own(_TRIGGERS_AND_CHILDREN)
+            self._rules.counts_steps = False  # the last command may have used up its steps
+            try:
+                (definitions,) = cursor.fetchone()
+            finally:
+                self._rules.counts_steps = True
+            if definitions != self._triggers_and_children:
+                self._triggers_and_children = definitions
+
     def reload(self) -> None:
         """Reload the schema if it may have changed, so that planner statistics match a restored replica's."""
         if self._rules.changes_schema:
@@ -117,6 +149,7 @@ class Schema:
         (self.has_deferred_keys,) = self._connection.execute_own(
             "select exists (select 1 from sqlite_schema where sql like '%deferred%')"
         ).fetchone()
+        self.note_triggers()
         tables = self._connection.execute_own("pragma table_list").fetchall()  # nothing before SQLite 3.37
         self._rules.shadow_tables = {name for _, name, kind, *_ in tables if kind == "shadow"}
 
@@ -194,3 +227,21 @@ class Schema:
             return [kind for (kind,) in cursor]
         finally:
             self._connection.execute_own("drop view temp.raftlog_view")  # after which steps count again
+
+
+def _with_reading_triggers(definitions: Iterable[tuple[str, str]]) -> frozenset[str]:
+    """Return the tables that lead to a trigger with a `from` clause, also through triggers and foreign key actions."""
+    statements = [(table, SqlStatement(sql)) for table, sql in definitions]
+    triggers = [(table, statement) for table, statement in statements if statement.words[1] == "trigger"]
+    waiting = [table for table, trigger in triggers if trigger.has_from_clause]
+    found = set[str]()
+    while waiting:
+        if (written := waiting.pop()) in found:
+            continue
+        found.add(written)
+        waiting += [table for table, trigger in triggers if trigger.mentions(written)]
+        for table, statement in statements:
+            if table == written and statement.contains("cascade", "set null", "set default"):
+                pairs = pairwise(statement.tokens())
+                waiting += [folded(unquoted(name)) for word, name in pairs if folded(word[0]) == "references"]
+    return frozenset(found)

@@ -227,8 +227,9 @@ class Transactions:
             self._undo_command()
             return value
         self._connection.execute_own("release command")
-        if "sqlite_master" in self._rules.touched_names:  # a view may have changed
+        if "sqlite_master" in self._rules.touched_names:  # a view or a trigger may have changed
             self._schema.forget_types()
+            self._schema.note_triggers()
         if self._schema.has_deferred_keys:
             self._commit_with_deferred_keys()
             return value

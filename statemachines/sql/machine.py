@@ -11,6 +11,7 @@ the tables.
 
 import re
 import sqlite3
+import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from functools import partial
@@ -341,9 +342,15 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
-        view.dry_run_of = lambda command: (
-            dry_run_of(command) if (view.feature_level() or 0) >= _ONCE_LEVEL else None
-        )
+        reference = weakref.ref(self)  # a cycle would keep the file of a replaced state
+
+        def query_of(command: bytes) -> bytes | None:
+            if (view.feature_level() or 0) < _ONCE_LEVEL:
+                return None
+            db = None if (machine := reference()) is None else machine._database
+            return dry_run_of(command, db.tables_with_reading_triggers() if db else frozenset())
+
+        view.dry_run_of = query_of
         # The first transaction must know of the commands that are queued before it.
         if self._database is not None:
             self._database.kept = OpenTransactions(self._database, view)

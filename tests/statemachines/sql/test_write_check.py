@@ -5,10 +5,11 @@ import sqlite3
 
 import pytest
 
+from raftlog import LeaderView
 from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
 from statemachines.sql.write_check import dry_run_of
-from tests.raftlog.sqlite.test_query_watch import SORT, encode_call, needs_proc
+from tests.raftlog.sqlite.test_query_watch import NUMBERS, SORT, encode_call, needs_proc
 from tests.statemachines.sql.in_process_client import LocalClient
 from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at, driver
 from tests.statemachines.sql.test_write_admission import virtual_clock as virtual_clock
@@ -40,6 +41,57 @@ def test_the_dry_run_names_the_limit_and_changes_nothing(tmp_path, call):
 def test_plain_writes_and_interactive_commits_are_not_tried():
     assert dry_run_of(encode_call(Sql.execute, [Statement("delete from t")])) is None
     assert dry_run_of(encode_call(Sql.transact, Transaction(1, 0), [Step(HUGE, digest=1)])) is None
+
+
+TRIGGER = f"create trigger sorts after delete on Child begin {HUGE}; end"
+TRIGGERS = f"""
+    create table t (n, content); create table parent (id integer primary key); create table "Ä""b" (n);
+    create table child (id references parent on delete cascade); create table plain (n);
+    insert into parent values (1); insert into child values (1);
+    insert into plain {NUMBERS.format(2000)} select i from n;
+    create trigger chain after insert on "Ä""b" begin delete from parent; end;
+    create trigger cheap after update on plain begin delete from t; select raise(abort, 'from') where new.n < 0; end
+"""
+
+
+@pytest.fixture
+def leader(tmp_path):
+    """Return a client of a database with triggers, and a function that returns the dry run of a statement."""
+    client, view = LocalClient(tmp_path), LeaderView()
+    view.feature_level = lambda: 9
+    client.machine.attach_leader_view(view)
+    client.machine.db.max_query_temp_bytes = 1 << 16
+    client.call(Sql.load, TRIGGERS)
+    client.call(Sql.execute, [Statement(TRIGGER)])
+    return client, lambda sql: view.dry_run_of(encode_call(Sql.execute, [Statement(sql)]))
+
+
+@needs_proc
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "delete from CHILD",
+        "delete from parent",
+        'insert into "Ä""b" values (1)',
+        "alter table child rename to kid; delete from kid",
+        f"create trigger fresh after delete on plain begin {HUGE}; end; delete from plain",
+        "create unique index wide on plain (zeroblob(1000000 + n))",
+    ],
+    ids=lambda sql: sql[:20],
+)
+def test_triggers_and_new_indexes_are_tried(leader, sql):
+    client, query_of = leader
+    assert b"bytes of temporary files" in client.machine.query(query_of(sql)).body
+
+
+def test_only_writes_that_can_fire_a_reading_trigger_are_tried(leader):
+    client, query_of = leader
+    assert query_of("update plain set n = 'children'") is query_of("delete from t") is None
+    snapshot = list(client.machine.db.view().chunks())
+    client.call(Sql.execute, [Statement("drop trigger sorts")])
+    assert query_of("delete from child") is None
+    client.machine.restore(snapshot, 1)
+    assert query_of("delete from child") is not None
 
 
 class Strict(Sql):
