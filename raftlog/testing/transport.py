@@ -73,7 +73,7 @@ class SimTransport:
         self._closed = False
         self._crashed = False
         self._context = copy_context()
-        self.losses = LossDetector(self._detect_later, self._report_loss, self._report_stream)
+        self.losses = LossDetector(self._detect_later, self._senders)
         network.listen("peer", address, self)
 
     @property
@@ -95,7 +95,7 @@ class SimTransport:
 
     def bind(self, inbox: Inbox) -> None:
         assert self._inbox is None, "a transport delivers to one inbox"
-        self._inbox = inbox
+        self._inbox = self.losses.inbox = inbox
 
     def connect(self, peers: Mapping[NodeId, str], non_members: Collection[NodeId] = ()) -> None:
         """Dial the given peers and disconnect from all others. The node itself is ignored if it is among `peers`."""
@@ -199,14 +199,6 @@ class SimTransport:
     def _detect_later(self, seconds: float, callback: Callable[[], None]) -> None:
         if self.network.resets != "none" and not self._closed:
             self.call_later(seconds, callback)
-
-    def _report_loss(self, peer: NodeId) -> None:
-        if peer in self._senders and self._inbox is not None:
-            self._inbox.peer_lost(peer)
-
-    def _report_stream(self, peer: NodeId) -> None:
-        if peer in self._senders and self._inbox is not None:
-            self._inbox.stream_opened(peer)
 
     def forget_incoming(self, arrival: "_IncomingStream") -> None:
         """Unregister an incoming stream that has ended."""

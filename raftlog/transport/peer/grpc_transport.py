@@ -85,12 +85,12 @@ class GrpcTransport:
         self.admission = Admission(identity)
         """The rules for accepting peers, shared with the node's other peer services."""
         self._reporter = ConnectionLog(on_event)
-        self._losses = LossDetector(self._call_later, self._report_loss, self._report_stream)
+        self._peers: dict[NodeId, _Peer] = {}
+        self._losses = LossDetector(self._call_later, self._peers)
         self._receiver = PeerService(
             self.admission, self._limits, ConnectionLog(on_event), self.fail, self._losses
         )
         self._group = asyncio.TaskGroup()
-        self._peers: dict[NodeId, _Peer] = {}
         self._stopping: set[asyncio.Task[None]] = set()
         self._closed = False
         self.is_paced: Callable[[], bool] = lambda: False
@@ -124,7 +124,7 @@ class GrpcTransport:
 
     def bind(self, inbox: Inbox) -> None:
         assert self._receiver.inbox is None, "a transport delivers to one inbox"
-        self._receiver.inbox = inbox
+        self._receiver.inbox = self._losses.inbox = inbox
 
     def connect(self, peers: Mapping[NodeId, str], non_members: Collection[NodeId] = ()) -> None:
         """Replace the set of peers. This node is ignored if `peers` includes it."""
@@ -187,14 +187,6 @@ class GrpcTransport:
     def _call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         if not self._closed:
             asyncio.get_running_loop().call_later(seconds, callback)
-
-    def _report_loss(self, peer: NodeId) -> None:
-        if peer in self._peers and self._receiver.inbox is not None:
-            self._receiver.inbox.peer_lost(peer)
-
-    def _report_stream(self, peer: NodeId) -> None:
-        if peer in self._peers and self._receiver.inbox is not None:
-            self._receiver.inbox.stream_opened(peer)
 
     def _certified_host(self, address: str) -> str:
         """Return the host name that the certificate of the member at `address` must carry."""

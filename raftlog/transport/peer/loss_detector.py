@@ -1,10 +1,11 @@
 """`LossDetector`: decides when a peer has closed all its connections and cannot be reconnected."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 
 from raftlog.core.ids import NodeId
+from raftlog.transport.peer.port import Inbox
 
 RECONNECT_SECONDS = 0.3
 """How long a dial may stay without a response. The address of a deleted container does not even refuse."""
@@ -23,12 +24,13 @@ class LossDetector:
     def __init__(
         self,
         call_later: Callable[[float, Callable[[], None]], object],
-        on_lost: Callable[[NodeId], None],
-        on_connected: Callable[[NodeId], None],
+        peers: Container[NodeId],
     ) -> None:
+        """`peers` is a live view of the nodes that the transport dials. No other node is reported."""
+        self.inbox: Inbox | None = None
+        """Receives the reports of losses and of opened streams."""
         self._call_later = call_later
-        self._on_lost = on_lost
-        self._on_connected = on_connected
+        self._peers = peers
         self._streams = Counter[NodeId]()
         self._failed: dict[NodeId, bool] = {}
         """The peers to which a dial has failed since a stream opened, and whether a proxy was to blame."""
@@ -39,7 +41,7 @@ class LossDetector:
         self._streams[peer] += 1
         self._failed.pop(peer, None)
         self._outages.pop(peer, None)
-        self._call_later(0.0, partial(self._on_connected, peer))
+        self._call_later(0.0, partial(self._report_stream, peer))
 
     def stream_closed(self, peer: NodeId) -> None:
         self._streams[peer] -= 1
@@ -47,16 +49,23 @@ class LossDetector:
             del self._streams[peer]
             outage = self._outages[peer] = object()
             delay = 0.0 if peer in self._failed else RECONNECT_SECONDS
-            self._call_later(delay, partial(self._report, peer, outage))
+            self._call_later(delay, partial(self._report_loss, peer, outage))
 
     def dial_failed(self, peer: NodeId, *, is_proxy_down: bool = False) -> None:
         """Record a failed dial. A proxy that is down says nothing about the peer behind it."""
         self._failed[peer] = is_proxy_down
         if (outage := self._outages.get(peer)) is not None:
-            self._call_later(0.0, partial(self._report, peer, outage))
+            self._call_later(0.0, partial(self._report_loss, peer, outage))
 
-    def _report(self, peer: NodeId, outage: object) -> None:
+    def _report_stream(self, peer: NodeId) -> None:
+        if (inbox := self._inbox_for(peer)) is not None:
+            inbox.stream_opened(peer)
+
+    def _report_loss(self, peer: NodeId, outage: object) -> None:
         if self._outages.get(peer) is outage:
             del self._outages[peer]
-            if not self._failed.get(peer):
-                self._on_lost(peer)
+            if not self._failed.get(peer) and (inbox := self._inbox_for(peer)) is not None:
+                inbox.peer_lost(peer)
+
+    def _inbox_for(self, peer: NodeId) -> Inbox | None:
+        return self.inbox if peer in self._peers else None
