@@ -1,5 +1,6 @@
 """The command `python -m jepsen_like soak`: simulates both tiers until stopped, and records every run in ledgers."""
 
+from itertools import product
 from pathlib import Path
 
 import click
@@ -10,15 +11,17 @@ from jepsen_like.sim.campaign import build_info
 from jepsen_like.sim.campaign.campaign import Campaign
 from jepsen_like.sim.campaign.ledger import BadLedger, read
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Tier
-from jepsen_like.sim.swarm import FIRST_GROUPS_SEED
+from jepsen_like.sim.swarm import FIRST_ARCHIVE_SEED, FIRST_GROUPS_SEED, FIRST_RESET_SEED
 from jepsen_like.util.console import stderr_console
 from jepsen_like.util.exit_codes import Exit
 from raftlog.core.ids import Micros
 
 FIRST_SEED = FIRST_GROUPS_SEED
 """The first seed of a soak. Plans from here on have many groups, and do not repeat campaigns that start at seed 1."""
+SEED_RANGES = (range(FIRST_SEED, FIRST_ARCHIVE_SEED), range(FIRST_RESET_SEED, FIRST_RESERVED_SEED))
+"""Each round runs both ranges. The second has every feature, such as connection resets, but a lighter load."""
 ROUND: dict[Tier, int] = {"core": 300, "node": 60}
-"""The number of seeds per round on each tier, chosen so that both tiers take about the same time."""
+"""The number of seeds per round and range on each tier, chosen so that both tiers take about the same time."""
 
 
 @click.command()
@@ -37,15 +40,16 @@ ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 def soak(workers: int, span: Micros, directory: Path, rounds: int | None, keep_going: bool) -> int:
     """Simulate both tiers in rounds of a few hundred seeds, until Ctrl-C or a failure.
 
-    Each round continues after the last recorded seed, even after a restart. Each build has its own ledgers, and the
+    Each round runs seeds with a heavy load (from 20,000,000) and seeds with every feature (from 80,000,000). A round
+    continues after the last recorded seeds, even after a restart. Each build and range has its own ledgers, and the
     coverage gates apply to all runs of a ledger. The exit codes are the same as for `sim`.
     """
     worst, rounds_done = Exit.CLEAN, 0
     while rounds is None or rounds_done < rounds:
-        for tier in ROUND:
+        for seeds, tier in product(SEED_RANGES, ROUND):
             if build_info.sources_changed():
                 raise click.ClickException("the sources have changed: start the soak again, with new ledgers")
-            code = Exit(_one_round(tier, workers, span, directory))
+            code = Exit(_one_round(tier, seeds, workers, span, directory))
             if code == Exit.INTERRUPTED:
                 return worst if worst == Exit.FAILED else code
             worst = Exit.FAILED if Exit.FAILED in (worst, code) else max(worst, code)
@@ -55,9 +59,9 @@ def soak(workers: int, span: Micros, directory: Path, rounds: int | None, keep_g
     return worst
 
 
-def _one_round(tier: Tier, workers: int, span: Micros, directory: Path) -> int:
-    path = directory / f"{tier}-{build_info.this_build().source}.jsonl"
-    first = _next_seed(directory, tier)
+def _one_round(tier: Tier, seeds: range, workers: int, span: Micros, directory: Path) -> int:
+    path = directory / f"{tier}-{seeds.start}-{build_info.this_build().source}.jsonl"
+    first = _next_seed(directory, tier, seeds)
     stderr_console().print(
         f"{path}: seeds {first:,} to {first + ROUND[tier] - 1:,}", style="dim", soft_wrap=True
     )
@@ -73,17 +77,17 @@ def _one_round(tier: Tier, workers: int, span: Micros, directory: Path) -> int:
     return run_campaign(campaign, total=ROUND[tier], with_gates=True, as_json_wanted=False)
 
 
-def _next_seed(directory: Path, tier: Tier) -> int:
-    """Return the seed after the highest seed in the directory's ledgers for this tier, from any build."""
-    highest = FIRST_SEED - 1
+def _next_seed(directory: Path, tier: Tier, seeds: range) -> int:
+    """Return the seed after the highest of `seeds` in the directory's ledgers for this tier, from any build."""
+    highest = seeds.start - 1
     for path in sorted(directory.glob(f"{tier}-*.jsonl")):
         try:
             _, lines = read(path)
         except BadLedger as error:
             raise click.ClickException(f"{error}; move it away") from error
-        highest = max([highest, *(line.run.seed for line in lines)])
-    if highest + ROUND[tier] >= FIRST_RESERVED_SEED:
+        highest = max([highest, *(line.run.seed for line in lines if line.run.seed in seeds)])
+    if highest + ROUND[tier] >= seeds.stop:
         raise click.ClickException(
-            f"the seeds below {FIRST_RESERVED_SEED:,} are used up: move the ledgers in {directory} away"
+            f"the seeds below {seeds.stop:,} are used up: move the ledgers in {directory} away"
         )
     return highest + 1
