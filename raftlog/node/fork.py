@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import NoReturn, Protocol
 
 from raftlog.transport.fork_safety import fork_without_clients
+from raftlog.util.process_limits import descriptor_bound
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.text import describe_error
 from raftlog.util.worker.process import lower_priority
@@ -120,7 +121,8 @@ def _detach_from_parent(target: int) -> None:
         signal.signal(signal_number, signal.SIG_DFL)
     signal.alarm(_TIMEOUT_SECONDS)
     gc.disable()  # finalizers could need the parent's threads
+    # Close first: a child that waits for a processor would keep a dead node's connections open.
     os.closerange(0, target)
-    os.closerange(target + 1, os.sysconf("SC_OPEN_MAX"))
+    os.closerange(target + 1, descriptor_bound())
     with suppress(OSError):
         lower_priority(19)

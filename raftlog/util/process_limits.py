@@ -1,4 +1,4 @@
-"""The memory that this process may use, and large stacks for the threads that run state machines.
+"""The memory and file descriptors of this process, and large stacks for the threads that run state machines.
 
 Some of SQLite's code recurses once per element of a value, without a limit: a JSON path or a full-text query of
 1 MiB overflows the usual stack of 8 MiB. In a command, that would crash every replica, and again at each restart.
@@ -19,6 +19,7 @@ _MAX_STACK_BYTES = 3 << 30
 _OVERCOMMIT_MODE = Path("/proc/sys/vm/overcommit_memory")
 _NEVER_OVERCOMMIT = "2"
 _CGROUPS = Path("/sys/fs/cgroup")
+_DESCRIPTORS = Path("/proc/self/fd")
 
 
 class MemoryUse(NamedTuple):
@@ -80,3 +81,15 @@ def _is_address_space_limited() -> bool:
         return _OVERCOMMIT_MODE.read_text().strip() == _NEVER_OVERCOMMIT
     except OSError:
         return False
+
+
+def descriptor_bound() -> int:
+    """Return a number above all open file descriptors of this process, for `os.closerange`.
+
+    A Python that was built without `close_range` makes a system call for each number, so closing up to the limit of
+    open files takes about 0.1 s on a node.
+    """
+    try:
+        return max(int(path.name) for path in _DESCRIPTORS.iterdir()) + 1
+    except OSError:  # not Linux, or no descriptor is free for the listing
+        return os.sysconf("SC_OPEN_MAX")

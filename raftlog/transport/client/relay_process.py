@@ -17,6 +17,7 @@ from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Link, LinkBroken, LinkDenied, LinkFull, Purpose
 from raftlog.transport.client.relay import LinkRequest, MessageKind, MessageStream
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.util.process_limits import descriptor_bound
 
 _MAX_REQUEST_BYTES = 1 << 16
 """The max size of an encoded `LinkRequest`."""
@@ -24,7 +25,7 @@ _MAX_REQUEST_BYTES = 1 << 16
 
 def main() -> None:
     """Serve link requests from the control socket on standard input, until the program closes that socket."""
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # inherited descriptors, such as a listening port
+    os.closerange(3, descriptor_bound())  # inherited descriptors, such as a listening port
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # outlive the program's graceful shutdown
     asyncio.run(_serve(_socket.socket(fileno=0)))
 

@@ -1,0 +1,41 @@
+"""`ProcessForker`: the child closes the descriptors that it inherits, without trying every possible number."""
+
+import fcntl
+import os
+from pathlib import Path
+
+import pytest
+
+from raftlog.node.fork import ForkFailed, ProcessForker
+from raftlog.util import process_limits
+
+
+@pytest.mark.parametrize("has_proc", [True, False])
+async def test_the_child_closes_the_highest_descriptor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_proc: bool
+) -> None:
+    if not has_proc:
+        monkeypatch.setattr(process_limits, "_DESCRIPTORS", tmp_path / "missing")
+    highest = fcntl.fcntl(2, fcntl.F_DUPFD, 200)
+    forker = ProcessForker()
+    try:
+        with pytest.raises(ForkFailed, match="Bad file descriptor"):
+            await forker.begin(lambda: repr(os.fstat(highest)).encode())
+    finally:
+        forker.close()
+        os.close(highest)
+
+
+async def test_the_child_tries_no_number_above_its_descriptors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("9", "123"):
+        (tmp_path / name).touch()
+    ends: list[int] = []
+    monkeypatch.setattr(process_limits, "_DESCRIPTORS", tmp_path)
+    monkeypatch.setattr(os, "closerange", lambda _, end: ends.append(end))
+    forker = ProcessForker()
+    try:
+        assert await forker.begin(lambda: b"%d" % ends[-1]) == b"124"
+    finally:
+        forker.close()
