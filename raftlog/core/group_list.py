@@ -16,6 +16,7 @@ import msgspec
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
+from raftlog.core.split import Birth, Split
 
 MAX_GROUPS = 256
 """The max number of state machines in a cluster, and of placed replicas per node."""
@@ -27,7 +28,7 @@ _DEFAULT_POLICY = PlacementPolicy()
 
 
 class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The description of one group. Only its placement changes after the group was created."""
+    """The description of one group. Only its placement changes later, and its name at the end of a split."""
 
     id: GroupId
     name: str
@@ -49,6 +50,10 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The nodes that store the group; None if all nodes do."""
     shard_rules: tuple[tuple[str, str], ...] = ()
     """For shard 0: where each method had its key when the state machine was added. No upgrade may change that."""
+    birth: Birth | None = None
+    """The first state of a shard that a split has created."""
+    is_first: bool = False
+    """Whether this shard descends from group 0's state machine, whose class and unnamed requests it takes over."""
 
     @property
     def machine_name(self) -> str:
@@ -74,6 +79,14 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cluster: ClusterId | None = None
     """The cluster whose nodes the placements name; None if placement was never used."""
     custom_policy: PlacementPolicy | None = None
+    splits: tuple[Split, ...] = ()
+    """The running and finished splits, oldest first. Children that have not started have ids, but are not listed."""
+    cancelled_splits: tuple[tuple[str, str], ...] = ()
+    """The name of each state machine whose last split was cancelled, with the reason."""
+
+    @property
+    def is_splitting(self) -> bool:
+        return bool(self.splits) and not all(split.finished_at for split in self.splits)
 
     @property
     def policy(self) -> PlacementPolicy:
@@ -114,7 +127,10 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def was_removed(self, group: GroupId) -> bool:
         """Return whether the group once existed and has been removed."""
-        return 0 < group < self.next_id and self.find(group) is None
+        return 0 < group < self.next_id and self.find(group) is None and not self._is_future_child(group)
+
+    def _is_future_child(self, group: GroupId) -> bool:
+        return any(not split.finished_at and split.parent_of(group) is not None for split in self.splits)
 
     def with_placements(
         self, placements: Mapping[GroupId, Placement], policy: PlacementPolicy

@@ -73,6 +73,8 @@ class Recovered(msgspec.Struct, frozen=True):
     """The reason why the node's state is hidden from clients; empty if the node is not fenced."""
     floor: EntryId = NOTHING
     """A committed entry without which no node may be elected (`Placement.floor`)."""
+    first_term: Term = 0
+    """The term in which the group was created, and in which it never had a leader. A child has its parent's."""
 
     @property
     def versions(self) -> Versions:

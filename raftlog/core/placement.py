@@ -22,6 +22,8 @@ from collections.abc import Collection
 import msgspec
 
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.membership import Membership
+from raftlog.core.split import ParentReport
 from raftlog.core.versions import STEERS_MOVES, Versions
 
 DEFAULT_REPLICAS = 3
@@ -34,7 +36,10 @@ class Holder(msgspec.Struct, frozen=True, array_like=True, order=True):
 
     node: NodeId
     since: int
-    """The `GroupList.changes` that created the replica. Earlier records in the log belong to a deleted replica."""
+    """The `GroupList.changes` that created the replica. Earlier records in the log belong to a deleted replica.
+
+    The value is 0 for a replica from the time when its group was on all nodes. Any other value would delete it.
+    """
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -69,6 +74,20 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         ids = tuple(sorted(nodes))
         holders = tuple(Holder(node, epoch) for node in ids)
         return cls(replicas=replicas, nodes=ids, wanted=ids, holders=holders, leader=leader, epoch=epoch)
+
+    @classmethod
+    def of_existing(cls, membership: Membership, *, replicas: int, leader: NodeId, epoch: int) -> "Placement":
+        """Return the first placement of a group that is on all nodes. Its first move removes the learners."""
+        voters, holders = membership.voters, tuple(Holder(node, 0) for node in membership.ids)
+        return cls(
+            replicas=replicas,
+            nodes=voters,
+            wanted=voters,
+            holders=holders,
+            leader=leader,
+            epoch=epoch,
+            is_moving=True,
+        )
 
     @property
     def incoming(self) -> tuple[NodeId, ...]:
@@ -200,3 +219,4 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     knows_archive: bool = False
     unreachable: tuple[NodeId, ...] = ()
     """The members to which the node has no connection."""
+    parents: tuple[ParentReport, ...] = ()

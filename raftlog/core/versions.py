@@ -24,8 +24,8 @@ LEVEL = 9
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
 - Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
-  `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS` and `FAILS_OVER_FAST`. SQL commits validate the order
-  of rows.
+  `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS`, `FAILS_OVER_FAST` and `SPLITS_SHARDS`. SQL commits
+  validate the order of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -97,6 +97,8 @@ HAS_HANDLERS = 9
 """The first level at which groups have an outbox, which keeps events for handlers."""
 FAILS_OVER_FAST = 9
 """The first level at which followers campaign as soon as they have lost their connections to the leader."""
+SPLITS_SHARDS = 9
+"""The first level at which an existing state machine may be placed, and split into more shards."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):
@@ -131,6 +133,15 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
         return (
             f"the cluster is at feature level {self.level}, and placement and shards need {PLACES_GROUPS}: "
             "upgrade every node first (`raftlog docs upgrading`)"
+        )
+
+    def why_no_splits(self) -> str:
+        """Return why a cluster with these versions cannot split or place an existing state machine, or ""."""
+        if self.level >= SPLITS_SHARDS:
+            return ""
+        return (
+            f"the cluster is at feature level {self.level}, and splitting or placing an existing state machine needs "
+            f"{SPLITS_SHARDS}: upgrade every node first (`raftlog docs upgrading`)"
         )
 
     def why_unsupported(self, needs: "Versions") -> str:

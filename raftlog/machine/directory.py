@@ -11,6 +11,7 @@ import msgspec
 
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
+from raftlog.core.split import Split
 from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
@@ -43,6 +44,8 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """The number of shards of the state machine, whose groups have consecutive ids; 0 if it is not sharded."""
     addresses: tuple[str, ...] = ()
     """The client addresses of a placed group's nodes, the preferred leader first. Empty if all nodes have the group."""
+    is_first: bool = False
+    """Whether this shard descends from group 0's state machine."""
 
     @property
     def machine_name(self) -> str:
@@ -67,6 +70,12 @@ class MachineDirectory(msgspec.Struct, frozen=True):
     machines: tuple[ServedMachine, ...]
     changes: int = 0
     """The number of changes to the group list. At 0 the cluster has a single state machine, which gets all calls."""
+    splits: tuple[Split, ...] = ()
+    other_layouts: tuple[ServedMachine, ...] = ()
+    """The children of running splits and the parents of finished splits, which clients of earlier releases do not see.
+
+    Group 0 always stays in `machines`. After its split it has a layout name there, and no class and no events.
+    """
 
     def named(self, name: str) -> ServedMachine:
         """Return the group with this name, ignoring case. Raises NoSuchMachine, also for a sharded state machine."""
@@ -79,10 +88,11 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         Raises NoSuchMachine if the name is unknown.
         """
         wanted = name.strip().lower()
-        for machine in self.machines:
+        machines = self.machines + self.other_layouts
+        for machine in machines:
             if machine.name == wanted:
                 return [machine]
-        if shards := [machine for machine in self.machines if machine.machine_name == wanted]:
+        if shards := [machine for machine in machines if machine.machine_name == wanted]:
             return shards
         if whole := next(
             (one for one in self.machines if one.shards and one.machine_name == without_shard(wanted)), None
@@ -94,8 +104,11 @@ class MachineDirectory(msgspec.Struct, frozen=True):
 
     def of_group(self, group: GroupId) -> ServedMachine | None:
         """Return the state machine of a group, or None if the group does not exist."""
-        at = bisect_left(self.machines, group, key=attrgetter("group"))
-        return self.machines[at] if at < len(self.machines) and self.machines[at].group == group else None
+        for machines in (self.machines, self.other_layouts):
+            at = bisect_left(machines, group, key=attrgetter("group"))
+            if at < len(machines) and machines[at].group == group:
+                return machines[at]
+        return None
 
     def of_class(self, name: str) -> ServedMachine:
         """Return the one group of `groups_of_class`. Raises NoSuchMachine, also for a sharded state machine."""

@@ -1,6 +1,7 @@
 """`Groups`, the built-in state machine of group 0 that adds, places and removes the other groups."""
 
 from itertools import count
+from operator import attrgetter
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from raftlog.core.group_list import (
 from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
+from raftlog.core.split import is_layout_name, public_name, running_split
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import command
 from raftlog.machine.typed_machine import Machine
@@ -40,6 +42,31 @@ class NewGroup(msgspec.Struct, frozen=True):
 
     membership: Membership
     leader: NodeId
+
+
+class ListRevision(msgspec.Struct, frozen=True):
+    """The difference between two group lists."""
+
+    changed: GroupList
+    """The new list, with only its new and changed groups, and with the `changes` of the old list."""
+    removed: tuple[GroupId, ...]
+    renamed: tuple[tuple[GroupId, str], ...]
+    """The groups of which only the name changes. Whole descriptions of many shards would not fit into a command."""
+
+    @classmethod
+    def between(cls, old: GroupList, new: GroupList) -> "ListRevision":
+        changed, renamed = [], []
+        for group in new.groups:
+            if (before := old.find(group.id)) is None or msgspec.structs.replace(
+                before, name=group.name
+            ) != group:
+                changed.append(group)
+            elif before.name != group.name:
+                renamed.append((group.id, group.name))
+        removed = tuple(group.id for group in old.groups if new.find(group.id) is None)
+        return cls(
+            msgspec.structs.replace(new, changes=old.changes, groups=tuple(changed)), removed, tuple(renamed)
+        )
 
 
 class Groups(Machine):
@@ -135,6 +162,23 @@ class Groups(Machine):
         self._change(groups=groups, custom_policy=policy, cluster=cluster)
         return True
 
+    @command
+    def revise(self, revision: ListRevision) -> bool:
+        """Apply a step of a split unless the list has changed since the step was computed. Return whether it ran."""
+        if self.listed.changes != revision.changed.changes:
+            return False
+        groups = {group.id: group for group in (*self.listed.groups, *revision.changed.groups)}
+        for id, name in revision.renamed:
+            groups[id] = msgspec.structs.replace(groups[id], name=name)
+        for id in revision.removed:
+            del groups[id]
+        self.listed = msgspec.structs.replace(
+            revision.changed,
+            changes=self.listed.changes + 1,
+            groups=tuple(sorted(groups.values(), key=attrgetter("id"))),
+        )
+        return True
+
     @command(errors=[MachineNotChanged])
     def remove(self, group: int) -> None:
         """Remove a group, and all other shards of its state machine, permanently. The command is idempotent."""
@@ -143,12 +187,18 @@ class Groups(Machine):
             if listed.was_removed(GroupId(group)):
                 return
             raise MachineNotChanged(f"the cluster has no group {group} that could be removed")
-        names = (
-            *(name for name in listed.removed_names if name != removed.machine_name),
-            removed.machine_name,
-        )
+        name = public_name(removed.name)
+        if running_split(listed.splits, name) is not None:
+            raise MachineNotChanged(f"{name} is being split: cancel the split, or wait until it has finished")
+        if is_layout_name(removed.name):
+            raise MachineNotChanged(
+                f"{removed.name} is a former part of {name}, and is removed automatically"
+            )
+        names = (*(earlier for earlier in listed.removed_names if earlier != name), name)
         self._change(
-            groups=tuple(entry for entry in listed.groups if entry.machine_name != removed.machine_name),
+            groups=tuple(entry for entry in listed.groups if public_name(entry.name) != name),
+            splits=tuple(split for split in listed.splits if split.name != name),
+            cancelled_splits=tuple(row for row in listed.cancelled_splits if row[0] != name),
             removed_names=names[-_MAX_REMOVED_NAMES:],
         )
 

@@ -220,6 +220,10 @@ class Outbox(Machine):
 
     # -- for the event loop, which may call these while a command runs
 
+    @property
+    def has_events(self) -> bool:
+        return any(queue.events for queue in list(self.queues.values()))
+
     def waiting(self, handler: str, restored_at: Index) -> Position | None:
         """Return the position of the event that `next_event` would return, or None."""
         head = None if (queue := self.queues.get(handler)) is None else queue.head

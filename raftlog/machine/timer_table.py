@@ -5,7 +5,7 @@ the timers.
 """
 
 import heapq
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, takewhile
 from typing import Annotated, Any, Final, TypeAlias
 
@@ -155,6 +155,12 @@ class Timers(Machine):
             timer = Timer(change.due, number, key, change.call, change.trusts_clock, change.version)
             self._by_key[key] = timer
             self._list_of(timer).add(timer)
+
+    def keep(self, is_kept: Callable[[Timer], bool]) -> None:
+        """Remove the timers that belong to other children of a split."""
+        for timer in list(self._by_key.values()):
+            if not is_kept(timer):
+                self._remove(timer.key)
 
     def pop_fired(self) -> Timer | None:
         """Return and forget the timer that the last `fire` command removed. The caller must run the timer's call."""

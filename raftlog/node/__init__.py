@@ -17,6 +17,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `membership/`: leadership transfer, and this node's joining and removal.
 - `membership_sync`: keeps the members of every other group equal to those of group 0.
 - `placement/`: decides which nodes store a placed group, and moves its replicas.
+- `splitting/`: splits shards while they serve.
 - `remote_view`: a replica's status and events, for nodes that lack the replica.
 - `offload`, `fork`, `gc_tuning`: keeping slow work off the event loop.
 - `limits`, `metrics`, `core_logging`: memory limits, counters and log lines.

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Protocol, TypeAlias
 
 from raftlog.core.ids import Boot, ClusterId, GroupId, Index, Micros, NodeId
+from raftlog.machine.applying.group_state import RestoredState
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.fork import Forker
 from raftlog.node.log_writer import LogWriter
@@ -14,6 +15,7 @@ from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.scheduler import Scheduler
 from raftlog.storage import Wal
+from raftlog.storage.snapshots import SnapshotId
 from raftlog.transport.peer.bulk import Bulk
 from raftlog.transport.peer.port import Frame
 from raftlog.util.clock import Clock
@@ -46,6 +48,8 @@ class NodeContext(Protocol):
     digest_budget: DigestBudget
     failpoints: Failpoints
     scheduler: Scheduler
+    restored_states: dict[tuple[SnapshotId, object], RestoredState]
+    """The states that a split has restored for its children, by snapshot and by the factory of the state machine."""
     snapshot_slots: asyncio.Semaphore
     """Held while a snapshot is built, to limit how many groups build snapshots concurrently."""
 
@@ -94,6 +98,7 @@ class GroupContext:
         self.snapshot_builder = node.snapshot_builder
         self.snapshot_slots = node.snapshot_slots
         self.copies = node.copies
+        self.restored_states = node.restored_states
         self.archived = node.archived
         self.surroundings = node.surroundings
         self.digest_budget = node.digest_budget

@@ -36,8 +36,11 @@ class Forker(Protocol):
         """Whether this process can safely fork while no command or query runs."""
         ...
 
-    def begin(self, work: Callable[[], bytes]) -> Awaitable[bytes]:
-        """Start `work` on the memory as it is now. Awaiting returns the work's result, or raises `ForkFailed`."""
+    def begin(self, work: Callable[[], bytes], *, urgent: bool = False) -> Awaitable[bytes]:
+        """Start `work` on the memory as it is now. Awaiting returns the work's result, or raises `ForkFailed`.
+
+        Work has the lowest priority, unless it is `urgent` because clients wait for it.
+        """
         ...
 
     def close(self) -> None:
@@ -63,7 +66,7 @@ class ProcessForker:
         """Whether forking is safe. NumPy's OpenBLAS deadlocks on a fork while another thread is computing."""
         return self.owns_process or "numpy" not in sys.modules
 
-    def begin(self, work: Callable[[], bytes]) -> Awaitable[bytes]:
+    def begin(self, work: Callable[[], bytes], *, urgent: bool = False) -> Awaitable[bytes]:
         loop = asyncio.get_running_loop()
         ends: tuple[int, ...] = ()
         try:
@@ -76,10 +79,10 @@ class ProcessForker:
                 os.close(end)
             raise ForkFailed(f"cannot fork this process: {error}") from error
         if child == 0:
-            _run_child(work, target)
+            _run_child(work, target, urgent)
         os.close(target)
         self._children.add(child)
-        return loop.run_in_executor(self._waiting, self._result, source, child)
+        return loop.run_in_executor(None if urgent else self._waiting, self._result, source, child)
 
     def _result(self, source: int, child: int) -> bytes:
         """Read the child's result from the pipe, and reap the child. Runs in a worker thread."""
@@ -99,11 +102,11 @@ class ProcessForker:
         self._waiting.shutdown()
 
 
-def _run_child(work: Callable[[], bytes], target: int) -> NoReturn:
+def _run_child(work: Callable[[], bytes], target: int, urgent: bool) -> NoReturn:
     """Run the work in the child, write the result to the pipe `target`, and exit without cleanup handlers."""
     code = 1
     try:
-        _detach_from_parent(target)
+        _detach_from_parent(target, urgent)
         with open(target, "wb", closefd=False) as pipe:
             try:
                 pipe.write(_DONE + work())
@@ -114,7 +117,7 @@ def _run_child(work: Callable[[], bytes], target: int) -> NoReturn:
         os._exit(code)
 
 
-def _detach_from_parent(target: int) -> None:
+def _detach_from_parent(target: int, urgent: bool) -> None:
     """Reset the child's signal handlers, close its inherited descriptors, and lower its priority."""
     signal.set_wakeup_fd(-1)
     for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGALRM):
@@ -125,4 +128,4 @@ def _detach_from_parent(target: int) -> None:
     os.closerange(0, target)
     os.closerange(target + 1, descriptor_bound())
     with suppress(OSError):
-        lower_priority(19)
+        lower_priority(0 if urgent else 19)

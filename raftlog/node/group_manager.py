@@ -18,6 +18,7 @@ from raftlog.core.group_list import GroupList, ListedGroup, without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.placement import Placement
+from raftlog.core.split import is_layout_name
 from raftlog.core.versions import MANY_GROUPS, OutdatedRelease, Versions
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.calls import CallError, CallFailed, call_error, decode_result, encode_call
@@ -132,6 +133,8 @@ class GroupManager:
         self._directory: MachineDirectory | None = None
         self.listed = node.wal.listed
         """The latest group list that this node knows."""
+        self.storing_list = asyncio.Lock()
+        """Held while the log adopts a list, and while a split writes a snapshot from which the log may begin."""
 
     # -- status
 
@@ -142,7 +145,9 @@ class GroupManager:
             cluster = self._directory_members = self._meta_replica.membership
             addresses = {member.id: member.client_address for member in cluster.members}
             first = self._served(META_GROUP, self.first_machine.name, self.first_machine.machine)
-            other_machines = (
+            if is_layout_name(first.name):
+                first = replace(first, classes=(Groups.name,), events=(), by_name_only=True)
+            others = [
                 replace(
                     self._served(group.id, group.name, group.machine),
                     spec=group.spec,
@@ -150,10 +155,16 @@ class GroupManager:
                     shard=group.shard,
                     shards=group.shards,
                     addresses=_addresses_of(group, addresses),
+                    is_first=group.is_first,
                 )
                 for group in self.listed.groups
+            ]
+            self._directory = MachineDirectory(
+                (first, *(machine for machine in others if not is_layout_name(machine.name))),
+                self.listed.changes,
+                self.listed.splits,
+                tuple(machine for machine in others if is_layout_name(machine.name)),
             )
-            self._directory = MachineDirectory((first, *other_machines), self.listed.changes)
         return self._directory
 
     def _served(self, group: GroupId, name: str, machine: str) -> ServedMachine:
@@ -186,7 +197,7 @@ class GroupManager:
         return [
             group
             for group in self.listed.groups
-            if group.placement is None or group.placement.since(self._id)
+            if group.placement is None or group.placement.since(self._id) is not None
         ]
 
     @property
@@ -211,7 +222,10 @@ class GroupManager:
         return [
             group
             for group, problem in self._problems.items()
-            if problem and group not in self._replicas and self.listed.stored_since(group, self._id)
+            if problem
+            and group not in self._replicas
+            and self.listed.placement_of(group)
+            and self.listed.is_on(group, self._id)
         ]
 
     @property
@@ -286,7 +300,7 @@ class GroupManager:
             first = self.directory.groups_named(name)[0]
         except NoSuchMachine as error:
             raise MachineNotChanged(str(error)) from None
-        if first.group == META_GROUP:
+        if first.group == META_GROUP or first.is_first:
             raise MachineNotChanged(
                 f"{name} is the cluster's first state machine, whose log lists all others: it cannot be removed"
             )
@@ -410,7 +424,9 @@ class GroupManager:
             entry.id for entry in listed.groups if entry.id not in stored and listed.is_on(entry.id, self._id)
         ]
         if new_groups or listed is not wal.listed:
-            if (full := await self._node.writer.between_writes(partial(wal.adopt_list, listed))) is not None:
+            async with self.storing_list:
+                full = await self._node.writer.between_writes(partial(wal.adopt_list, listed))
+            if full is not None:
                 self._problems |= dict.fromkeys(new_groups, f"{full}; it is started once there is space")
                 return FULL_RETRY
         for unloaded in self._unloaded():
@@ -476,6 +492,8 @@ class GroupManager:
 
     def _try_to_load(self, listed: ListedGroup) -> MakeMachine | str:
         """Return the group's state machine factory, or an error message."""
+        if listed.is_first and self._load is load_nothing:
+            return self._meta_replica.applier.class_versions.make
         try:
             machine = self._load(listed)
         except ValueError as error:
@@ -525,6 +543,8 @@ class GroupManager:
         for group, replica in self._replicas.items():
             state, placement = replica.raft.state, self.listed.placement_of(group)
             leader = None if placement is None else placement.leader
+            if placement is not None:
+                replica.on_placed()
             if (state.slot, state.chosen_leader) != (slots.get(group), leader) or (
                 placement and placement.is_moving
             ):

@@ -23,11 +23,14 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
+from raftlog.core.split import replacing_split
 from raftlog.core.status import Status
 from raftlog.core.versions import LEVEL
+from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.seal import SEALED
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import GROUPS, MACHINE, StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE
@@ -46,7 +49,6 @@ from raftlog.node.limits import NodeLimits
 from raftlog.node.log_writer import LogWriter
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
 from raftlog.node.membership.removal import MembershipWatch
-from raftlog.node.membership_sync import MembershipFollower
 from raftlog.node.metrics import NodeCounts, NodeMeasures
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
@@ -61,10 +63,12 @@ from raftlog.node.scheduler import Scheduler
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotAttempts
 from raftlog.node.snapshots.transfer import SnapshotSource
+from raftlog.node.splitting.driver import SplitDriver
+from raftlog.node.splitting.follower import SplitFollower
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
-from raftlog.storage.snapshots import Manifest
+from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, NodeFrame, Routing
 from raftlog.transport.peer.bulk import Bulk, NoBulk
@@ -230,6 +234,7 @@ class Node:
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
         self.digest_budget = DigestBudget(clock.monotonic())
+        self.restored_states: dict[tuple[SnapshotId, object], RestoredState] = {}
         self.ended_logs = EndedLogs()
         self.writer = LogWriter(
             wal,
@@ -269,7 +274,7 @@ class Node:
         self._background_tasks: Tasks = {}
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
         self._replicas = Replicas()
-        self._followers: dict[GroupId, MembershipFollower] = {}
+        self._followers: dict[GroupId, PlacementFollower] = {}
         self._shards: dict[GroupId, tuple[int, int]] = {}
         """For each replica of a shard: its number, and the number of all shards."""
         self.reflected_before_move: dict[GroupId, Index] = {}
@@ -284,6 +289,9 @@ class Node:
         # The node-wide components, which need the replica of group 0 to exist.
         self._heartbeats = HeartbeatCoalescer(self, self._replicas, self.settings)
         self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, self.events, clock)
+        self._split_follower = SplitFollower(
+            self, self.machines, self._replicas, free_bytes, self._announce
+        )
         self.placer = Placer(
             self,
             self.machines,
@@ -293,8 +301,10 @@ class Node:
             archives=archive_needs,
             zone=zone,
             free_bytes=free_bytes,
+            parent_reports=self._split_follower.reports,
             on_event=on_event,
         )
+        self.splits = SplitDriver(self, self.machines, self.placer, self._replicas[META_GROUP].raft, on_event)
         self.peers = Peers(
             self,
             transport,
@@ -397,12 +407,10 @@ class Node:
         )
         if listed is not None and listed.shards:
             self._shards[group] = listed.shard, listed.shards
-        if listed is not None and listed.placement is not None:
+        if listed is not None:
             self._followers[group] = PlacementFollower(
                 replica, self._replicas[META_GROUP], self.machines.refresh_list, self._transport
             )
-        elif listed is not None:
-            self._followers[group] = MembershipFollower(replica, self._replicas[META_GROUP])
         if self._started:
             self._hold_level()
             replica.start()
@@ -431,6 +439,9 @@ class Node:
             replica.raft.state.holds_version = False
             self.scheduler.schedule_full(group)
         self.scheduler.schedule_full(META_GROUP)
+
+    def _announce(self) -> None:
+        self.placer.announce()
 
     def _on_event_of(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
         self._on_event(text, {"group": group, **fields})
@@ -523,6 +534,8 @@ class Node:
                 **{position: wrong for position, wrong in enumerate(checked) if wrong},
                 **error_replies,
             }
+        if self._is_sealed(self._replicas[group]):
+            error_replies = {**dict.fromkeys(range(len(commands)), SEALED), **error_replies}
         if error_replies:
             self.counts.commands.add(tuple(error_replies.values()))
         return error_replies
@@ -533,6 +546,11 @@ class Node:
             return wrong
         replica = self._replicas.get(group)
         return None if replica is None else replica.applier.checks.explain_rejection(command)
+
+    def _is_sealed(self, replica: Replica) -> bool:
+        """Return whether a split has frozen a replica's state, or has given its keys to other groups."""
+        splits = self.machines.listed.splits
+        return replica.applier.seal is not None or bool(splits and replacing_split(splits, replica.group))
 
     def _wrong_shard(self, group: GroupId, machine: int, body: bytes) -> Result | None:
         """Return the error reply for a call that must not run in this shard, or None."""
@@ -577,6 +595,9 @@ class Node:
         ask_again = partial(self._query_again, group, caller)
         if replica.apply_queue.running and not replica.apply_queue.seems_stuck(self.clock.monotonic()):
             return replica.query_later(partial(ask_again, machine, body))
+        # The read index is applied by now, and with it the seal if the children may have newer data.
+        if self._is_sealed(replica):
+            return SEALED
         answer = replica.query(machine, body, ask_again, caller)
         deliver_answer(answer, self.counts.queries.add_one)
         return replica.answer_when_confirmed(answer) if replica.quarantine else answer
@@ -612,6 +633,8 @@ class Node:
         """
         replica = self._replicas.get(group)
         if replica is None or replica.quarantine or replica.query_refusal() or GROUPS in map(_first, calls):
+            return None
+        if self._is_sealed(replica):
             return None
         if group in self._shards and any(self._wrong_shard(group, *call) for call in calls):
             return None
@@ -1037,6 +1060,7 @@ class Node:
     def _end_full_run(self, replica: Replica, now: Micros) -> None:
         if (follower := self._followers.get(replica.group)) is not None:
             follower.follow(now)
+        self._split_follower.start_if_needed(replica)
         self.scheduler.set_deadline(replica.group, replica.deadline, now)
 
     def _maintain(self, now: Micros) -> None:
@@ -1044,6 +1068,7 @@ class Node:
         if not self._is_exiting:  # replicas still run while the transport closes
             self.peers.connect(now)
         self.placer.start_if_needed()
+        self.splits.start_if_needed()
         self._hold_level()
         # When the cluster's committed membership changes, let the other groups follow the change.
         meta_state = self._replicas[META_GROUP].raft.state

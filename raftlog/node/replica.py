@@ -155,8 +155,8 @@ class Replica:
             versions=Versions(context.level, newest.version),
             calls=newest.encoded_catalog,
         )
-        if skipped and context.wal.listed.placement_of(group) is not None:
-            self.raft.state.skipped_entries = tuple(command.entry for command in skipped)
+        if context.wal.listed.placement_of(group) is not None:
+            self.on_placed()
         # The components that verify the state, save it in snapshots, and restore it.
         self.quarantine = Quarantine(
             self.raft, self.apply_queue, context.clock, FORWARD_TIMEOUT * settings.election_timeout
@@ -239,6 +239,10 @@ class Replica:
         if self.apply_queue.events is not None:
             self.context.start_background(self.apply_queue.events.run())
         self.context.schedule_full_run()
+
+    def on_placed(self) -> None:
+        """Keep skipped commands from new replicas, whose nodes may not know that operators have skipped them."""
+        self.raft.state.skipped_entries = tuple(command.entry for command in self.applier.skipped)
 
     async def end(
         self, reason: str = "its state machine was removed from the cluster", retry_after: Micros = 0

@@ -377,6 +377,7 @@ class NodeReport(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     KNOWS_ARCHIVE_FIELD_NUMBER: _builtins.int
     UNREACHABLE_FIELD_NUMBER: _builtins.int
+    PARENTS_FIELD_NUMBER: _builtins.int
     zone: _builtins.str
     """empty: the host of the node's peer address"""
     list_changes: _builtins.int
@@ -390,6 +391,8 @@ class NodeReport(_message.Message):
     def unreachable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the members to which the node has no connection"""
 
+    @_builtins.property
+    def parents(self) -> _containers.RepeatedCompositeFieldContainer[Global___ParentReport]: ...
     def __init__(
         self,
         *,
@@ -400,16 +403,101 @@ class NodeReport(_message.Message):
         replicas: _abc.Iterable[Global___ReplicaReport] | None = ...,
         knows_archive: _builtins.bool = ...,
         unreachable: _abc.Iterable[_builtins.int] | None = ...,
+        parents: _abc.Iterable[Global___ParentReport] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "free_bytes", b"free_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "knows_archive", b"knows_archive", "list_changes", b"list_changes", "replicas", b"replicas", "unreachable", b"unreachable", "zone", b"zone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "can_receive", b"can_receive", "free_bytes", b"free_bytes", "knows_archive", b"knows_archive", "list_changes", b"list_changes", "parents", b"parents", "replicas", b"replicas", "unreachable", b"unreachable", "zone", b"zone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
     _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__free_bytes) -> _WhichOneofReturnType__free_bytes | None: ...
 
 Global___NodeReport: _TypeAlias = NodeReport  # noqa: Y015
+
+@_typing.final
+class ParentReport(_message.Message):
+    """One replica of a group that is being split, or was."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
+    OBSTACLE_FIELD_NUMBER: _builtins.int
+    ATTEMPT_FIELD_NUMBER: _builtins.int
+    BUILT_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    ARCHIVED_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    size: _builtins.int
+    """bytes"""
+    obstacle: _builtins.str
+    """why the replica cannot build children now"""
+    attempt: _builtins.int
+    """the attempt that `built` and `failure` belong to"""
+    failure: _builtins.str
+    """why the sealed state cannot be divided"""
+    archived: _builtins.int
+    """the node keeps the log after this index for archives"""
+    @_builtins.property
+    def built(self) -> Global___BuiltChildren:
+        """absent: not all children's snapshots are durable"""
+
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        size: _builtins.int = ...,
+        obstacle: _builtins.str = ...,
+        attempt: _builtins.int = ...,
+        built: Global___BuiltChildren | None = ...,
+        failure: _builtins.str = ...,
+        archived: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "built", b"built"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "attempt", b"attempt", "built", b"built", "failure", b"failure", "group", b"group", "obstacle", b"obstacle", "size", b"size"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__archived: _TypeAlias = _typing.Literal["archived"]  # noqa: Y015
+    _WhichOneofArgType__archived: _TypeAlias = _typing.Literal["_archived", b"_archived"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__archived) -> _WhichOneofReturnType__archived | None: ...
+
+Global___ParentReport: _TypeAlias = ParentReport  # noqa: Y015
+
+@_typing.final
+class BuiltChildren(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SEAL_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    COMMAND_VERSION_FIELD_NUMBER: _builtins.int
+    RESTORED_AT_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    level: _builtins.int
+    command_version: _builtins.int
+    restored_at: _builtins.int
+    @_builtins.property
+    def seal(self) -> Global___EntryId: ...
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """of the children's states, in the order of their shards"""
+
+    def __init__(
+        self,
+        *,
+        seal: Global___EntryId | None = ...,
+        level: _builtins.int = ...,
+        command_version: _builtins.int = ...,
+        restored_at: _builtins.int = ...,
+        digests: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["seal", b"seal"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command_version", b"command_version", "digests", b"digests", "level", b"level", "restored_at", b"restored_at", "seal", b"seal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BuiltChildren: _TypeAlias = BuiltChildren  # noqa: Y015
 
 @_typing.final
 class ReplicaReport(_message.Message):

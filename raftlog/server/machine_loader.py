@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from raftlog.core.group_list import ListedGroup
+from raftlog.core.split import public_name
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.naming import SHORT_NAMES, why_not_importable
@@ -25,12 +26,12 @@ class BadMachine(ValueError):
 def load_listed_machine(
     listed: ListedGroup, configured: Mapping[str, type[StateMachine]]
 ) -> type[StateMachine]:
-    """Return the class for an additional group: `configured[listed.machine_name]`, or else the class of its spec.
+    """Return the class for an additional group: the one `configured` under its name, or else the class of its spec.
 
     Raises:
         BadMachine: the class cannot be loaded, or its name differs from the one that the cluster has recorded.
     """
-    machine = configured.get(listed.machine_name) or load_further_machine(listed.spec)
+    machine = configured.get(public_name(listed.name)) or load_further_machine(listed.spec)
     if machine.name != listed.machine:
         raise BadMachine(
             f"its log was written by the class {listed.machine!r}, and this node has {machine.name!r} for it (a class "

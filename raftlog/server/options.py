@@ -227,7 +227,7 @@ class ServeOptions:
         Raises:
             BadMachine: the class cannot be loaded, or its name differs from the one that the cluster has recorded.
         """
-        return load_listed_machine(listed, self.further_machines)
+        return self.machine if listed.is_first else load_listed_machine(listed, self.further_machines)
 
     @property
     def can(self) -> Versions:

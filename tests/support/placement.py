@@ -8,6 +8,7 @@ from raftlog.admin.members import Members
 from raftlog.core.group_list import GroupList
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.placement import PlacementChange
+from raftlog.core.split import Split, running_split
 from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.calls import CallError
 from raftlog.machine.naming import spec_of_class
@@ -21,7 +22,7 @@ async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shard
     await until(lambda: leader_of(world).node.status().membership.versions.level >= PLACES_GROUPS)
     first = await _at_leader(
         world,
-        lambda placer: placer.add(name, spec_of_class(machine), machine, shards=shards, replicas=replicas),
+        lambda node: node.placer.add(name, spec_of_class(machine), machine, shards=shards, replicas=replicas),
     )
     groups = list(range(first, first + (shards or 1)))
     await until(lambda: all(group_leader(world, group) for group in groups), interval=0.1)
@@ -30,7 +31,7 @@ async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shard
 
 async def change_placement(world: SimulatedCluster, **fields) -> PlacementStatus:
     """Make a `PlacementChange`, such as `drain=(host.id,)`."""
-    return await _at_leader(world, lambda placer: placer.change(PlacementChange(**fields)))
+    return await _at_leader(world, lambda node: node.placer.change(PlacementChange(**fields)))
 
 
 async def wait_until_balanced(world: SimulatedCluster, timeout: float = 120.0) -> PlacementStatus:
@@ -92,8 +93,33 @@ def replica_counts(world: SimulatedCluster) -> Counter[int]:
 async def _at_leader(world: SimulatedCluster, request):
     async def attempt():
         try:
-            return (leader := current_leader(world)) and await request(leader.node.placer)
+            return (leader := current_leader(world)) and await request(leader.node)
         except CallError:
             return None
 
     return await until(attempt, 60, what="the leader accepts the request", interval=0.1)
+
+
+async def begin_split(world: SimulatedCluster, name: str, shards: int, **options) -> Split:
+    await until(
+        lambda: (host := current_leader(world)) and not host.node.status().membership.versions.why_no_splits()
+    )
+    return await _at_leader(world, lambda node: node.splits.begin(name, shards, **options))
+
+
+async def cancel_split(world: SimulatedCluster, name: str) -> None:
+    async def cancel(node):
+        await node.splits.cancel(name)
+        return True
+
+    await _at_leader(world, cancel)
+
+
+async def split_machine(world: SimulatedCluster, name: str, shards: int, **options) -> list[int]:
+    """Split a state machine, wait until the split has finished, and return the new groups."""
+    first = (await begin_split(world, name, shards, **options)).first_child
+    await until(
+        lambda: not running_split(group_list(world).splits, name), 300, what="the split ends", interval=0.1
+    )
+    assert name not in dict(group_list(world).cancelled_splits), group_list(world).cancelled_splits
+    return list(range(first, first + shards))

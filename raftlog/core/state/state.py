@@ -213,9 +213,9 @@ class State:
     def _may_have_promised(self, recovered: Recovered) -> bool:
         """Return whether the node may have promised a leader not to vote before it restarted.
 
-        A node in term 0 has never acknowledged a heartbeat, and a sole voter never delays its own election.
+        A node in the first term has never acknowledged a heartbeat, and a sole voter never delays its own election.
         """
-        return not self.only_voter and max(recovered.hard_state.term, self.floor.term) > 0
+        return not self.only_voter and max(recovered.hard_state.term, self.floor.term) > recovered.first_term
 
     # -- membership and elections
 

@@ -7,5 +7,6 @@
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
 - `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
+- `children`: divides the state into the first snapshots of a split's children.
 - `dependencies`: the libraries, variables and files that a class uses.
 """

@@ -64,6 +64,7 @@ from raftlog.machine.saving.stream_format import (
     SnapshotHead,
     write_stream,
 )
+from raftlog.machine.seal import Seal, SealAction, SealChange
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import (
@@ -264,6 +265,11 @@ class Applier:
         return self._runner.outbox
 
     @property
+    def seal(self) -> Seal | None:
+        """The seal that freezes the state for a split, if there is one. Safe to read while a command runs."""
+        return self._runner.seal
+
+    @property
     def timer_changes(self) -> Sequence[TimerChange]:
         """The timers that the last entry has set and cancelled, in order: equal on all replicas."""
         return self._runner.timer_changes
@@ -337,14 +343,12 @@ class Applier:
         context = runner.context
         # Log time only measures a duration within one term. Across terms the difference comes from two hosts'
         # clocks, so the gap must not expire sessions, leases or timers.
-        if entry.term == self.applied.term:
+        if runner.seal is not None:
+            pass  # lifting the seal skips its whole duration
+        elif entry.term == self.applied.term:
             runner.sessions.time += entry.log_time - self.log_time
         elif self.applied.index:
-            if isinstance(runner.machine, KeepsTimes):
-                runner.machine.shift_times(entry.log_time - self.log_time)
-            if self.versions.level >= KEEPS_TIME:
-                self._clock_offset += entry.log_time - self.log_time
-                runner.timers.left_out = self._clock_offset
+            self._skip_time(entry.log_time - self.log_time)
         context.left_out = self._clock_offset
         context.index = entry.index
         context.log_time = runner.log_clock.log_time = entry.log_time
@@ -365,6 +369,19 @@ class Applier:
             runner.timer_changes = []
         if runner.event_buffer.size:
             runner.event_buffer.clear()
+
+    def _skip_time(self, gap: Micros) -> None:
+        """Exclude a span of log time from all durations."""
+        runner = self._runner
+        if isinstance(runner.machine, KeepsTimes):
+            runner.machine.shift_times(gap)
+        if self.versions.level >= KEEPS_TIME:
+            self._clock_offset += gap
+            runner.timers.left_out = self._clock_offset
+
+    def _set_log_time(self, log_time: Micros) -> None:
+        self.log_time = self._runner.log_clock.log_time = log_time
+        self._runner.log_clock.monotonic = log_time - self._clock_offset
 
     def advance(self, deadline: Micros | None = None) -> list[Result] | None:
         """Run commands of the current entry until the entry ends or the deadline passes; at least one command runs.
@@ -466,9 +483,51 @@ class Applier:
         runner.commands = ()
         if entry.kind is EntryKind.MEMBERSHIP:
             self._change_versions(decode_membership(entry.payload).versions)
+        elif (change := runner.seal_change) is not None:
+            runner.seal_change = None
+            self._change_seal(change)
+
+    def _change_seal(self, change: SealChange) -> None:
+        runner, seal, versions = self._runner, self.seal, self.versions
+        if seal is None:
+            # Unhandled events have no key, so no child could take them over in order.
+            if change.action is SealAction.SEAL and not runner.outbox.has_events:
+                runner.seal = Seal(
+                    change.cluster,
+                    change.attempt,
+                    self.applied,
+                    self.log_time,
+                    versions,
+                    versions.command_version,
+                )
+        elif (seal.cluster, seal.attempt) != (change.cluster, change.attempt) or seal.is_released:
+            return
+        elif change.action is SealAction.LIFT:
+            runner.seal = None
+            self._skip_time(self.log_time - seal.log_time)
+            self._set_log_time(self.log_time)
+            self._change_versions(Versions(versions.level, seal.command_version))
+        elif change.action is SealAction.RELEASE:
+            runner.seal = msgspec.structs.replace(seal, is_released=True)
+            runner.sessions, runner.timers = Sessions(self._limits), Timers()
+            runner.replace_machine(self.class_versions.new_machine(versions.command_version), versions.level)
+            self._change_versions(Versions(versions.level, seal.command_version))
+
+    def rewind_as_child(self, group: GroupId) -> None:
+        """Turn a copy of a parent's state into the undivided first state of a child, at the entry of the seal."""
+        if (seal := self.seal) is not None:
+            assert not seal.is_released, f"group {self._group} has released its state"
+            self.applied, self.versions = seal.at, seal.versions
+            self._set_log_time(seal.log_time)
+        self._group = group
+        # The child's leader declares the handlers again, under a history that gives their events other keys.
+        self._runner.seal, self._runner.outbox, self._runner.groups.listed = None, Outbox(), NO_GROUPS
 
     def _change_versions(self, versions: Versions) -> None:
         """Adopt the versions of a new membership, and migrate to a newer class of the state machine if one is due."""
+        if (seal := self.seal) is not None and not seal.is_released:
+            self._runner.seal = msgspec.structs.replace(seal, command_version=versions.command_version)
+            versions = Versions(versions.level, self.versions.command_version)
         previous, self.versions = self.versions, versions
         self._runner.context.level = versions.level
         if versions.command_version == previous.command_version:
@@ -607,6 +666,7 @@ class Applier:
             left_out=self._clock_offset,
             failed_migration=self.failed_migration,
             groups=self.group_list if self.group_list.changes else None,
+            seal=self.seal,
         )
         return StateView(
             head,
@@ -674,10 +734,9 @@ class Applier:
         self.versions = rebuilt.versions
         self.origin = rebuilt.origin
         self.applied = rebuilt.at
-        self.log_time = rebuilt.log_time
         self._clock_offset = rebuilt.clock_offset
-        self._runner.log_clock.log_time = rebuilt.log_time
-        self._runner.log_clock.monotonic = rebuilt.log_time - rebuilt.clock_offset
+        self._set_log_time(rebuilt.log_time)
+        self._runner.seal = rebuilt.seal
         self.digest = rebuilt.digest
         self._entry = None
         self.may_have_diverged = False

@@ -25,6 +25,7 @@ class ClassVersions:
 
     def __init__(self, make: Callable[[], StateMachine], folder: Path | None = None) -> None:
         """Collect the classes. `make` creates an instance of the newest; instances keep their files in `folder`."""
+        self.make = make
         self._folder = folder
         self.initial_attributes: dict[type, Mapping[str, object]] = {}
         """The attributes that a new instance of each class has."""

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, MANY_GROUPS
+from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, MANY_GROUPS, SPLITS_SHARDS
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.faults import (
     FaultReport,
@@ -26,6 +26,7 @@ from raftlog.machine.leader_view import LeaderView, WatchesLeader
 from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import BindsToSessions, ExplainsCommands, LogClock, ReadsLogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
 from raftlog.machine.sessions import Session, Sessions
 from raftlog.machine.state_machine import (
     GROUPS,
@@ -125,6 +126,9 @@ class CommandRunner:
         """Whether the current entry hit a failure that may be local to this replica."""
         self.stopped: ApplyStopped | None = None
         """The error that stopped applying, or None if the state is usable."""
+        self.seal: Seal | None = None
+        self.seal_change: SealChange | None = None
+        """The current entry's change of the seal."""
 
     def replace_state(
         self, sessions: Sessions, timers: Timers, outbox: Outbox, machine: StateMachine, level: int
@@ -136,7 +140,7 @@ class CommandRunner:
         self.commands = ()
         self.results = []
         self.may_have_diverged = False
-        self.stopped = None
+        self.stopped = self.seal_change = None
         self.replace_machine(machine, level)
 
     def replace_machine(self, machine: StateMachine, level: int) -> None:
@@ -197,6 +201,7 @@ class CommandRunner:
             or version == MALFORMED_VERSION
             or self.skips
             or self._isolated
+            or self.seal is not None
         ):
             return start, None
         if client:
@@ -223,6 +228,10 @@ class CommandRunner:
 
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
+        # Not even the session table may change: the children have copies of it, and take the retry.
+        if self.seal is not None and (command.client_id or command.machine not in (GROUPS, OUTBOX, SEAL)):
+            results.append(SEALED)
+            return
         self.context.ordinal = ordinal
         self.context.by_own_node = command.caller == OWN_NODE
         admitted: Session | Result | None
@@ -253,6 +262,8 @@ class CommandRunner:
                 result = self._call(self.machine.apply, command.body, self.context)
             elif command.machine == OUTBOX and self.context.level >= HAS_HANDLERS:
                 result = self.outbox.apply(command.body, self.context)
+            elif command.machine == SEAL and self.context.level >= SPLITS_SHARDS:
+                self.seal_change, result = decode_seal_change(command.body), Result(Kind.OK)
             else:
                 result = self._run_on_sessions(command)
         except BaseException as error:  # noqa: BLE001 - a machine's bug must not end its replica
@@ -398,6 +409,8 @@ class CommandRunner:
             return describe_timer_command(self.machine.name, command.body)
         if command.machine == GROUPS:
             return self.groups.method_of(command.body)
+        if command.machine == SEAL:
+            return "raftlog.seal"
         if command.machine == OUTBOX:
             return self.outbox.method_of(command.body)
         machine: StateMachine = self.sessions if command.machine == SESSIONS else self.machine

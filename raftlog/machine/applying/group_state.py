@@ -26,6 +26,7 @@ from raftlog.machine.saving.stream_format import (
     SnapshotRefused,
     StreamReader,
 )
+from raftlog.machine.seal import Seal
 from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.timer_table import Timers, is_chunk_of_timers
@@ -67,6 +68,7 @@ class RestoredState:
     missing: tuple[str, ...] = ()
     """Attributes and base classes that have their initial state, because an earlier release did not save them."""
     outbox: Outbox = field(default_factory=Outbox)
+    seal: Seal | None = None
 
 
 def rebuild(
@@ -134,6 +136,7 @@ def rebuild(
         head.groups,
         missing,
         outbox,
+        head.seal,
     )
 
 

@@ -2,7 +2,7 @@
 
     frame     kind (u8), length (u32 little-endian), payload
     HEAD      MessagePack [magic, format, group, term, index, log_time, digest, [[name, version], ...],
-              [level, command version], [code, lineage], left_out, failed migration, list of groups, extension]
+              [level, command version], [code, lineage], left_out, failed migration, list of groups, extension, seal]
     PART      a chunk of the first machine, in the order of the head's list
     NEXT      empty: the parts of the next machine follow
     END       xxh3-64 (u64 little-endian) of every byte before this frame
@@ -29,6 +29,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.seal import Seal
 
 MAGIC = "raftlog state"
 FORMAT = 1
@@ -86,6 +87,7 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     """The cluster's other groups, in a snapshot of group 0; None if there have never been any."""
     extension: bytes | None = None
     """State that releases below `COMPOSES_STATE` cannot read (`ComposedState.split`). They skip this field."""
+    seal: Seal | None = None
 
 
 Chunk = TypeVar("Chunk", bytes, bytes | SharedFile)

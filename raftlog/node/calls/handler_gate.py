@@ -11,6 +11,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.outbox import Declaration, Outbox, outbox_command
 from raftlog.machine.result import Result
+from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.calls.error_replies import ErrorReplies
 
@@ -37,6 +38,8 @@ class HandlerGate:
         ]
         self.declared_in: Term = 0
         """The last term in which this node has proposed `due_declaration`."""
+        self.is_draining = False
+        """Whether the backlogs must become empty, so that a split can seal the group."""
 
     def due_declaration(self) -> Command | None:
         """Return the command that this node must propose before any other, or None."""
@@ -50,11 +53,15 @@ class HandlerGate:
 
         Handlers' own commands pass, because a backlog can shrink only through them.
         """
-        if not self._raft.leads or not (name := self._applier.outbox.full):
+        if not self._raft.leads:
             return {}
-        reply = self._errors.busy(
-            f"the handler {name} has too many unhandled events (see `raftlog handlers list`)", _RETRY_AFTER
-        )
+        if name := self._applier.outbox.full:
+            reason = f"the handler {name} has too many unhandled events (see `raftlog handlers list`)"
+            reply = self._errors.busy(reason, _RETRY_AFTER)
+        elif self.is_draining and self._applier.outbox.queues:
+            reply = SEALED
+        else:
+            return {}
         return {
             position: reply
             for position, command in enumerate(commands)

@@ -151,7 +151,9 @@ class ProposalQueue:
         if size > self._limits.command and (oversized := self._oversized(commands)):
             _submit_accepted(oversized, commands, done, partial(self.submit, origin=origin))
             return
-        if self._applier.outbox.full and (pushed_back := self.handlers.rejections(commands)):
+        if (self._applier.outbox.full or self.handlers.is_draining) and (
+            pushed_back := self.handlers.rejections(commands)
+        ):
             _submit_accepted(pushed_back, commands, done, partial(self.submit, origin=origin))
             return
         if (admission_of := self.feed.view.admission_of) is not None and self._raft.leads:

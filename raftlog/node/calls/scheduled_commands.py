@@ -78,10 +78,12 @@ class TimerSchedule:
     def propose_due(self, now: Micros) -> bool:
         """Queue the commands for due timers, or else set `deadline`. Return whether any command was queued."""
         self.deadline = None
-        if not self._applier.timers.since or not self._raft.leads or self.are_held:
+        if not self._applier.timers.since or not self._raft.leads or self.are_held or self._applier.seal:
             self._first_due = None
             return False
         if self._proposed or not self._state_is_current or self._applier.outbox.full:
+            return False
+        if self._proposals.handlers.is_draining:
             return False
         log_time, timers = self._raft.role.log_time_at(now), self._applier.timers
         assert log_time is not None, "a leader has a log time"
@@ -169,7 +171,7 @@ class SessionExpiry:
     def is_due(self, applier: Applier, now: Micros) -> bool:
         """Return whether an entry proposed now would expire a session. False until an entry of this term is applied."""
         due, log_time = applier.sessions.due, self._raft.role.log_time_at(now)
-        if due is None or log_time is None or applier.applied.term != self._raft.state.term:
+        if due is None or log_time is None or applier.seal or applier.applied.term != self._raft.state.term:
             return False
         return due <= applier.sessions.time + log_time - applier.log_time
 

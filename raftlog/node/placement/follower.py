@@ -20,6 +20,8 @@ class PlacementFollower(MembershipFollower):
     Nodes delete replicas because of `finished`, so no leader may step towards an earlier placement afterwards. A
     leader therefore confirms its leadership after it has learned the placement. Every later leader reads group 0
     within its own term before it proposes a change, and so knows that placement too.
+
+    A group without a placement follows the cluster's members. It may get a placement during any such read.
     """
 
     def __init__(
@@ -37,6 +39,8 @@ class PlacementFollower(MembershipFollower):
     def follow(self, now: Micros) -> None:
         """Start the next step of a move, or confirm that the move has finished."""
         super().follow(now)
+        if self._is_unplaced:
+            return
         raft = self._replica.raft
         raft.state.cut_off = self._is_cut_off()
         if not raft.leads or now < self._next_request:
@@ -55,10 +59,15 @@ class PlacementFollower(MembershipFollower):
         self._replica.context.schedule_run()
 
     @property
+    def _is_unplaced(self) -> bool:
+        listed = self._latest_list().find(self._replica.group)
+        return listed is not None and listed.placement is None
+
+    @property
     def _wanted(self) -> Membership:
         own, cluster = self._replica.membership, super()._wanted
         if (placement := self._latest_list().placement_of(self._replica.group)) is None:
-            return own  # the group was removed
+            return cluster if self._is_unplaced else own  # or else the group was removed
         if (inputs := (own, cluster, placement.wanted)) != self._cached_wanted[0]:
             # A former member of the cluster stays until the placer has chosen its successor.
             members = [
@@ -71,7 +80,7 @@ class PlacementFollower(MembershipFollower):
     @property
     def _may_skip_read(self) -> bool:
         """Whether this node is the only voter, so that no other node can have confirmed a later placement."""
-        return self._replica.raft.state.only_voter
+        return self._replica.raft.state.only_voter or self._is_unplaced
 
     def _is_cut_off(self) -> bool:
         """Return whether this node is receiving the replica, and reaches no majority of the wanted nodes.

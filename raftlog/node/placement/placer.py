@@ -5,13 +5,13 @@ decision has no effect, and the next leader finds every move in the list. Withou
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 
-from raftlog.core.group_list import MAX_SHARDS, GroupList
+from raftlog.core.group_list import MAX_SHARDS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId, Term
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import (
@@ -23,13 +23,13 @@ from raftlog.core.placement import (
     ReplicaReport,
     ReportRequest,
 )
+from raftlog.core.split import ParentReport
 from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
 from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
-from raftlog.node.group_manager import GroupHost, GroupManager, NewMachine
-from raftlog.node.membership_sync import MembershipFollower
+from raftlog.node.group_manager import GroupHost, GroupManager, NewMachine, catch_up
 from raftlog.node.placement.archive_hold import ArchiveNeeds, needed_by_archive
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.planner import (
@@ -69,12 +69,13 @@ class Placer:
         node: GroupHost,
         machines: GroupManager,
         replicas: Mapping[GroupId, Replica],
-        followers: Mapping[GroupId, MembershipFollower],
+        followers: Mapping[GroupId, PlacementFollower],
         *,
         transport: Transport,
         archives: ArchiveNeeds,
         zone: str,
         free_bytes: Callable[[], int | None],
+        parent_reports: Callable[[], Iterable[ParentReport]],
         on_event: OnEvent,
     ) -> None:
         self._node = node
@@ -86,11 +87,12 @@ class Placer:
         self._held: dict[GroupId, list[NodeId]] = {}
         """The old replicas of finished moves that stay for an archive, as of the last round."""
         self._zone = zone
+        self._parent_reports = parent_reports
         self._free_bytes = free_bytes
         self._on_event = on_event
         self._raft = replicas[META_GROUP].raft
         self._timeout = self._raft.state.settings.election_timeout
-        self._reports: dict[NodeId, NodeReport] = {}
+        self.reports: dict[NodeId, NodeReport] = {}
         self._silence: dict[NodeId, Micros] = {}
         """How long each member has ignored polls. A new leader counts from zero."""
         self._responsive: tuple[set[NodeId], Micros] = set(), 0
@@ -133,13 +135,13 @@ class Placer:
             if self._replicas[META_GROUP].applier.group_list.cluster not in (None, stored.cluster):
                 self._node.send(stored, peer)
         else:
-            self._reports[peer], self._silence[peer], self._has_news = frame, 0, True
+            self.reports[peer], self._silence[peer], self._has_news = frame, 0, True
 
     def _own_report(self) -> NodeReport:
         stored, reports = self._node.wal.listed, []
         for group, follower in self._followers.items():
-            if isinstance(follower, PlacementFollower):
-                replica, placement = self._replicas[group], self._machines.listed.placement_of(group)
+            if (placement := self._machines.listed.placement_of(group)) is not None:
+                replica = self._replicas[group]
                 report = ReplicaReport(
                     group,
                     replica.size,
@@ -149,7 +151,7 @@ class Placer:
                     why_not_running=replica.health.why_not_running,
                     why_not_counted=replica.health.why_not_counted,
                 )
-                if placement is not None and placement.is_moving:
+                if placement.is_moving:
                     report = replace(
                         report,
                         finished=follower.finished,
@@ -173,7 +175,8 @@ class Placer:
             free_bytes=self._free_bytes(),
             replicas=tuple(reports),
             knows_archive=self._archives.knows_archive,
-            unreachable=tuple(member.id for member in self._members if member.id not in connected),
+            unreachable=tuple(member.id for member in self.members if member.id not in connected),
+            parents=tuple(self._parent_reports()),
         )
 
     async def _announce_changes(self) -> None:
@@ -185,24 +188,26 @@ class Placer:
                 (group, replica.raft.leads, replica.health.why_not_running)
                 for group, replica in self._replicas.items()
             ]
-            if (
-                summary != announced
-                and (leader := self._raft.leader) is not None
-                and not self._node.disk.hangs
-            ):
+            if summary != announced and self.announce():
                 announced = summary
-                if self._raft.leads:
-                    self.receive(leader, self._own_report())
-                else:
-                    self._node.send(self._own_report(), leader)
+
+    def announce(self) -> bool:
+        """Report to the leader of group 0 without being asked. Return False if that is not possible now."""
+        if (leader := self._raft.leader) is None or self._node.disk.hangs:
+            return False
+        if self._raft.leads:
+            self.receive(leader, self._own_report())
+        else:
+            self._node.send(self._own_report(), leader)
+        return True
 
     @property
-    def _members(self) -> tuple[Member, ...]:
+    def members(self) -> tuple[Member, ...]:
         state = self._raft.state
         return state.membership_at(state.committed).membership.members
 
     def _request_reports(self) -> None:
-        for member in self._members:
+        for member in self.members:
             if member.id == self._raft.state.node:
                 self.receive(member.id, self._own_report())
             else:
@@ -212,15 +217,15 @@ class Placer:
         """Wait until every member has reported, or counts as silent."""
         # A running placer keeps the reports current, and would take every node without a report for silent.
         if not self._is_running:
-            self._reports.clear()
+            self.reports.clear()
             self._silence.clear()
         pause, limit = self._timeout // 10, SILENT_TIMEOUTS * self._timeout
         # Each call counts its own waiting time, or concurrent requests would add theirs up.
         waited: dict[NodeId, Micros] = {}
         while missing := [
             member.id
-            for member in self._members
-            if member.id not in self._reports and self._silence.get(member.id, 0) <= limit
+            for member in self.members
+            if member.id not in self.reports and self._silence.get(member.id, 0) <= limit
         ]:
             for node in missing:
                 waited[node] = waited.get(node, 0) + pause
@@ -228,13 +233,13 @@ class Placer:
             self._request_reports()
             await asyncio.sleep(pause / 1e6)
 
-    def _cluster_state(self, listed: GroupList) -> ClusterState:
-        nodes = {member.id: self._node_state(member, listed.policy) for member in self._members}
+    def cluster_state(self, listed: GroupList) -> ClusterState:
+        nodes = {member.id: self._node_state(member, listed.policy) for member in self.members}
         sizes: dict[GroupId, int] = {}
         led: set[GroupId] = set()
         leaders: dict[GroupId, tuple[Term, NodeId]] = {}
         for node in nodes.values():
-            for replica in self._reports[node.id].replicas if node.health is NodeHealth.UP else ():
+            for replica in self.reports[node.id].replicas if node.health is NodeHealth.UP else ():
                 sizes[replica.group] = max(replica.size, sizes.get(replica.group, 0))
                 if replica.has_leader:
                     led.add(replica.group)
@@ -249,7 +254,7 @@ class Placer:
         return self._progress.annotate(ClusterState(listed, nodes, sizes, frozenset(led), leading))
 
     def _node_state(self, member: Member, policy: PlacementPolicy) -> NodeState:
-        report, silence = self._reports.get(member.id), self._silence.get(member.id, 0)
+        report, silence = self.reports.get(member.id), self._silence.get(member.id, 0)
         if silence > SILENT_TIMEOUTS * self._timeout:
             health = NodeHealth.DEAD if silence >= policy.repair_after else NodeHealth.SILENT
         else:
@@ -277,7 +282,7 @@ class Placer:
             self._is_announcing = True
             self._node.start_background(self._announce_changes())
         if self._machines.listed.cluster and self._raft.leads and not self._is_running:
-            self._is_running, self._reports, self._silence = True, {}, {}
+            self._is_running, self.reports, self._silence = True, {}, {}
             self._node.start_background(self._run())
 
     async def _run(self) -> None:
@@ -295,6 +300,7 @@ class Placer:
                     await self._run_round(pause)
                 is_busy = (
                     self._status is None
+                    or self._machines.listed.is_splitting
                     or any(move.reason != HELD for move in self._status.moving)
                     or (self._status.planned and not (self._status.paused or self._held))
                 )
@@ -304,10 +310,10 @@ class Placer:
                     pause = self._timeout // 5
                 # Count polls rather than elapsed time, or a leader that was suspended would declare all nodes dead.
                 self._silence = {
-                    member.id: self._silence.get(member.id, 0) + pause for member in self._members
+                    member.id: self._silence.get(member.id, 0) + pause for member in self.members
                 }
-                self._reports = {
-                    node: report for node, report in self._reports.items() if node in self._silence
+                self.reports = {
+                    node: report for node, report in self.reports.items() if node in self._silence
                 }
                 self._request_reports()
                 await asyncio.sleep(pause / 1e6)
@@ -320,14 +326,14 @@ class Placer:
         status = self.status
         if status is None or not status.is_settled or not self._raft.leads or self._node.disk.hangs:
             return False
-        if self._has_news or not self._progress.is_idle:
+        if self._has_news or self._machines.listed.is_splitting or not self._progress.is_idle:
             return False
         if any(self._silence.values()) or any(peer.silent for peer in self._raft.role.peers):
             return False
         has_archive = self._archives.knows_archive
         return all(
             report.list_changes == status.list_changes and report.knows_archive == has_archive
-            for report in self._reports.values()
+            for report in self.reports.values()
         )
 
     async def _sleep_while_idle(self) -> None:
@@ -346,21 +352,21 @@ class Placer:
             await self._machines.changeable_list() if self._status is None else self._machines.refresh_list()
         )
         self._has_news = False
-        self._progress.advance(elapsed, self._cluster_state(listed), self._reports)
+        self._progress.advance(elapsed, self.cluster_state(listed), self.reports)
         if finished := self._finished_moves(listed):
             await self._commit(listed, listed.policy, finished)
             for placement in filter(None, map(listed.placement_of, finished)):
                 for node in placement.incoming:
                     self._progress.arrived(node)
             listed = self._machines.listed
-        cluster, now = self._cluster_state(listed), self._node.clock.monotonic()
+        cluster, now = self.cluster_state(listed), self._node.clock.monotonic()
         if (responsive := set(filter(cluster.is_up, cluster.nodes))) != self._responsive[0]:
             self._responsive = responsive, now
         self._archives.cluster_has_archive = any(
             report.knows_archive
             and node in cluster.nodes
             and cluster.nodes[node].health is not NodeHealth.DEAD
-            for node, report in self._reports.items()
+            for node, report in self.reports.items()
         )
         plan, schedule, placements = await self._decide_now(cluster)
         self._status = placement_status(cluster, plan, self._silence, self._held, schedule.waits)
@@ -399,7 +405,7 @@ class Placer:
         """Return the next placements of the groups whose leaders have confirmed a move, and update `_held`."""
         confirmed = {
             replica.group: (placement, replica.finished.floor)
-            for report in self._reports.values()
+            for report in self.reports.values()
             for replica in report.replicas
             if replica.finished is not None
             and (placement := listed.placement_of(replica.group)) is not None
@@ -409,11 +415,11 @@ class Placer:
         if not confirmed:
             return {}
         replicas: dict[GroupId, dict[NodeId, ReplicaReport]] = {group: {} for group in confirmed}
-        for node, report in self._reports.items():
+        for node, report in self.reports.items():
             for replica in report.replicas:
                 if replica.group in confirmed and replica.first:
                     replicas[replica.group][node] = replica
-        cluster, changed = self._cluster_state(listed), {}
+        cluster, changed = self.cluster_state(listed), {}
         for group, (placement, floor) in confirmed.items():
             if held := needed_by_archive(cluster, placement, floor.index, replicas[group]):
                 self._held[group] = held
@@ -433,7 +439,7 @@ class Placer:
         (result,) = await self._machines.propose(body)
         if not decode_result(Groups.place, result):
             raise CallFailed("place", Refusal("the placement has changed meanwhile: try again"))
-        names = {member.id: member.name for member in self._members}
+        names = {member.id: member.name for member in self.members}
         for group, placement in rows:
             if placement.epoch > listed.changes:
                 nodes = ", ".join(sorted(names.get(node, f"{node:016x}") for node in placement.wanted))
@@ -462,12 +468,14 @@ class Placer:
             raise MachineNotChanged(problem)
         listed = await self._prepare_change(PlacementChange())
         # A concurrent request may clear the reports during the next await.
-        cluster = self._cluster_state(listed)
+        cluster = self.cluster_state(listed)
         (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
         if set(template.ids) - cluster.nodes.keys():
             raise CallFailed("add", Refusal("a membership change is in progress: try again"))
         cluster = replace(cluster, nodes={node: cluster.nodes[node] for node in template.ids})
         groups: list[NewGroup] = []
+        if (existing := listed.groups_of(name)) and existing[0].machine == machine.name:
+            _suggest_change(existing[0], shards, replicas)
         if not listed.groups_of(name):
             usable = len(cluster.nodes.keys() - listed.policy.draining)
             initial = replicas or max(min(DEFAULT_REPLICAS, usable), 1)
@@ -494,9 +502,12 @@ class Placer:
         Only the leader of group 0 knows which nodes are dead, so other nodes plan no repairs.
         """
         listed = await self._prepare_change(change)
-        cluster = self._cluster_state(listed)
+        if first_placement := await self._first_placement(listed, change):
+            listed = listed.with_placements(first_placement, listed.policy)
+        cluster = self.cluster_state(listed)
         try:
             policy, placements = apply_change(cluster, change)
+            placements = first_placement | placements
         except TargetBehind as behind:
             raise CallFailed("place", Refusal(f"{behind}: try again")) from None
         if (placements or policy != listed.policy) and not change.dry_run:
@@ -511,12 +522,60 @@ class Placer:
             self._status = status
         return status
 
+    async def _first_placement(self, listed: GroupList, change: PlacementChange) -> dict[GroupId, Placement]:
+        """Return a placement on the present members, if the change gives replicas to a state machine on all nodes."""
+        if change.machine == self._machines.first_machine.name:
+            raise MachineNotChanged(
+                f"{change.machine} is the cluster's first state machine, which stays on all nodes unless you split it: "
+                "see `raftlog machine split --help`"
+            )
+        group = next((each.id for each in listed.groups_of(change.machine) if each.placement is None), None)
+        if group is None:
+            return {}
+        if problem := self._raft.state.membership.versions.why_no_splits():
+            raise MachineNotChanged(problem)
+        if (replica := self._replicas.get(group)) is None:
+            raise CallFailed(
+                "place", Refusal(f"this node does not run {change.machine}: see `raftlog status`")
+            )
+        await catch_up(replica)
+        # A node that is no holder deletes its replica at once, so it must not be a member, or be about to become one.
+        own, states = replica.membership, (self._raft.state, replica.raft.state)
+        if not self._raft.leads or not all(
+            state.memberships[-1].index <= state.committed
+            and (state.membership.ids, state.membership.voters, state.membership.joint)
+            == (own.ids, own.voters, False)
+            for state in states
+        ):
+            raise CallFailed("place", Refusal("the members or the leader are changing: try again"))
+        leader = next((node for node in own.voters if node == replica.raft.leader), own.voters[0])
+        return {
+            group: Placement.of_existing(
+                own, replicas=change.replicas, leader=leader, epoch=listed.changes + 1
+            )
+        }
+
     async def _prepare_change(self, change: PlacementChange) -> GroupList:
         await self._machines.changeable_list()
         if problem := change.why_unsupported(self._raft.state.membership.versions):
             raise MachineNotChanged(problem)
         await self._collect_reports()
         return self._machines.listed
+
+
+def _suggest_change(existing: ListedGroup, shards: int, replicas: int) -> None:
+    """Raise MachineNotChanged if another command gives a state machine this layout. `Groups` has hashed messages."""
+    name = existing.machine_name
+    if shards > existing.shards:
+        raise MachineNotChanged(
+            f"{name} exists already, with {existing.shards or 'no'} shards: multiply them with "
+            f"`raftlog machine split {name} --shards N`"
+        )
+    if existing.placement is None:
+        raise MachineNotChanged(
+            f"{name} exists already, on all nodes: place it with "
+            f"`raftlog placement replicas {name} {replicas or DEFAULT_REPLICAS}`"
+        )
 
 
 def _decide(

@@ -213,6 +213,8 @@ def start_moves(
             return _AFTER_OWN_MOVE
         if move.reason in (Reason.ZONES, Reason.BALANCE) and not is_settled:
             return "a node has just joined, returned or missed a poll"
+        if move.reason in (Reason.ZONES, Reason.BALANCE) and cluster.listed.is_splitting:
+            return "a split is running"
         if move.target is not None and move.target not in placement.nodes:
             if reason := why_not_copied(move, move.target, placement):
                 return reason

@@ -198,7 +198,9 @@ class StateRestorer:
 
     async def _rebuild(self, manifest: Manifest, attempt: int) -> RestoredState | None:
         """Build the state from a snapshot, retrying after disk errors. Return None if a newer attempt has started."""
-        snapshots = self._context.wal.snapshots
+        snapshots, make = self._context.wal.snapshots, self._apply_queue.applier.class_versions.make
+        if (restored := self._context.restored_states.pop((manifest.id, make), None)) is not None:
+            return restored
         for pause in _retry_pauses():
             if attempt != self._attempt:
                 return None

@@ -4,6 +4,7 @@ The file `groups` is a checksummed file (see `checksummed_file`) with the magic 
 before the log has any record of a new group, and is never replaced by an older list. As a result, a node knows its
 groups before it has applied anything, a repair cannot overlook a group, and replaying group 0 does not revive a
 group that has ended. A list with placements has format 2, because earlier releases would create every group.
+A list with splits has format 3, because earlier releases would serve parents and empty children.
 """
 
 from typing import Final
@@ -14,6 +15,7 @@ from raftlog.storage.disk import Disk
 
 FORMAT: Final = 1
 _WITH_PLACEMENT: Final = 2
+_WITH_SPLITS: Final = 3
 FILE: Final = "groups"
 
 _MAGIC = b"RAFTLGRP"
@@ -26,9 +28,13 @@ async def load_group_list(disk: Disk) -> GroupList:
         LogDamaged: the file is corrupt.
         StorageRefused: the file has an unsupported format version.
     """
-    return await load_checksummed(disk, FILE, _MAGIC, GroupList, FORMAT, _WITH_PLACEMENT) or NO_GROUPS
+    return (
+        await load_checksummed(disk, FILE, _MAGIC, GroupList, FORMAT, _WITH_PLACEMENT, _WITH_SPLITS)
+        or NO_GROUPS
+    )
 
 
 async def save_group_list(disk: Disk, listed: GroupList) -> None:
     """Atomically replace the stored list of groups. Raises DiskError if the write fails."""
-    await save_checksummed(disk, FILE, _MAGIC, FORMAT if listed.cluster is None else _WITH_PLACEMENT, listed)
+    version = _WITH_SPLITS if listed.splits else FORMAT if listed.cluster is None else _WITH_PLACEMENT
+    await save_checksummed(disk, FILE, _MAGIC, version, listed)

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from raftlog.core.entry import Entry, EntryKind
-from raftlog.core.group_list import GroupList
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import GroupId, Index, Term
 from raftlog.core.persistent_state import HardState, Recovered, empty_log
 from raftlog.storage.atomic_write import remove_files
@@ -179,8 +179,9 @@ class Wal:
     def recovered(self, group: GroupId) -> Recovered:
         """Return the persistent state from which a group's Raft core starts, including all appends so far."""
         state, snapshot = self._groups[group].recovered(), self.snapshots.newest(group)
-        if (placement := self.listed.placement_of(group)) is not None:
-            state = msgspec.structs.replace(state, floor=placement.floor)
+        if (listed := self.listed.find(group)) is not None and listed.placement is not None:
+            first_term = 0 if listed.birth is None else listed.birth.seal.term
+            state = msgspec.structs.replace(state, floor=listed.placement.floor, first_term=first_term)
         if snapshot is None:
             return state
         return msgspec.structs.replace(state, snapshot=snapshot.meta.last)
@@ -362,12 +363,13 @@ class Wal:
             del self._groups[group]
         await self.purge()
         new_groups = [
-            GroupCheckpoint(entry.id, HardState(), empty_log(entry.membership).base)
+            self._first_checkpoint(entry)
             for entry in listed.groups
             if entry.id not in self._groups and listed.is_on(entry.id, self._identity.node)
         ]
         # A new replica must not inherit the files of a deleted replica of its group.
-        if placed := {new.group for new in new_groups if listed.placement_of(new.group) is not None}:
+        empty = (new.group for new in new_groups if not new.base.last.index)
+        if placed := {group for group in empty if listed.placement_of(group) is not None}:
             await self._remove_files(placed.__contains__)
         body = BatchBody()
         for record in (encode_group_list(listed.changes), *map(encode_checkpoint, new_groups)):
@@ -377,6 +379,13 @@ class Wal:
         for checkpoint in new_groups:
             log = self._groups[checkpoint.group] = GroupLog(checkpoint)
             log.created_after(range(self._first, segment + 1))
+
+    def _first_checkpoint(self, listed: ListedGroup) -> GroupCheckpoint:
+        """Return the start of a new replica's log: a child's agreed first snapshot if this node has it, or nothing."""
+        birth, built = listed.birth, self.snapshots.newest(listed.id)
+        if birth and built and (built.meta.last, built.digest) == (birth.seal, birth.digest):
+            return GroupCheckpoint(listed.id, HardState(birth.seal.term, None, birth.seal.index), built.meta)
+        return GroupCheckpoint(listed.id, HardState(), empty_log(listed.membership).base)
 
     async def remove_ended_files(self) -> None:
         """Remove the snapshots and events of ended replicas. After a DiskError, the next call removes the rest."""

@@ -82,7 +82,7 @@ async def test_an_operator_request_keeps_the_reports_of_the_first_round(world):
     placer._status = None  # as while a new leader's first round reads the group list
     collecting = asyncio.create_task(placer._collect_reports())
     await asyncio.sleep(0)
-    cluster = placer._cluster_state(group_list(world))
+    cluster = placer.cluster_state(group_list(world))
     await collecting
     assert all(cluster.is_up(host.id) for host in world.hosts)
 

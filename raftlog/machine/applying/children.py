@@ -1,0 +1,80 @@
+"""Divides a group's whole state into the first snapshots of its children, for splits, dry runs and restores.
+
+Every child gets all sessions and idempotency keys, because those tables do not know shard keys. A timer follows the key
+of its call, and a timer without a key runs in every child.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+
+import msgspec
+
+from raftlog.core.ids import GroupId
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.state_digests import state_digest
+from raftlog.machine.division import NotDivisible, Owns, keep_keys
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import MalformedCall, call_in, shard_of
+from raftlog.machine.timer_table import Timer
+from raftlog.machine.typed_machine import method_name_in
+
+_FAN_OUT = 4
+"""The max number of copies made of one state. More children take several rounds, on ever smaller states."""
+
+
+class ChildState(msgspec.Struct, frozen=True):
+    """The first snapshot of a child."""
+
+    group: GroupId
+    digest: int
+    """The digest of the whole state, with which the child's running digest begins."""
+    pieces: list[bytes]
+
+
+class Division:
+    """The division of one parent into `children`, which are keyed by their numbers among all `shards`.
+
+    The methods raise `NotDivisible`, or whatever the state machine's own code raises.
+    """
+
+    def __init__(self, children: Mapping[int, GroupId], shards: int) -> None:
+        self._children = children
+        self._shards = shards
+        numbers = sorted(children)
+        self.parts = [numbers[start::_FAN_OUT] for start in range(min(_FAN_OUT, len(numbers)))]
+        """The shards that each copy of the parent's state keeps."""
+
+    def of_snapshot(self, parent: Applier, pieces: Sequence[bytes]) -> Iterator[ChildState]:
+        """Yield all children of a serialized state of `parent`, which stays unchanged."""
+        for part in self.parts:
+            copy = Applier(parent.class_versions.make, group=parent.group)
+            copy.restore(pieces)
+            yield from self.of_copy(copy, part)
+
+    def of_copy(self, copy: Applier, part: Sequence[int]) -> Iterator[ChildState]:
+        """Yield the children in one of the `parts`. This destroys the copy's state."""
+        if copy.outbox.has_events:
+            raise NotDivisible(
+                "its handlers have unhandled events: let them finish (`raftlog handlers list`)"
+            )
+        copy.rewind_as_child(self._children[part[0]])
+        copy.run_isolated(keep_keys, copy.machine, Owns(part, self._children, self._shards))
+        copy.timers.keep(partial(self._keeps_timer, copy, set(part)))
+        if len(part) > 1:
+            rest = Division({shard: self._children[shard] for shard in part}, self._shards)
+            yield from rest.of_snapshot(copy, list(copy.write(copy.capture())))
+        else:
+            copy.digest = state_digest(copy, in_parts=False)().digest
+            yield ChildState(copy.group, copy.digest, list(copy.write(copy.capture())))
+
+    def _keeps_timer(self, copy: Applier, part: set[int], timer: Timer) -> bool:
+        try:
+            shard = shard_of(call_in(copy.class_versions.newest, timer.call), timer.call, self._shards)
+        except MalformedCall:
+            shard = -1
+        except NotShardable as error:
+            raise NotDivisible(
+                f"a pending timer for {method_name_in(timer.call)} fits no single shard, so let it run first: {error}"
+            ) from None
+        # A timer that fits no child stays with the first child, like the data that it will change.
+        return shard is None or (shard if shard in self._children else self.parts[0][0]) in part

@@ -1,0 +1,7 @@
+"""Splits shards while they serve. `raftlog.core.split` describes the procedure.
+
+- `steps`: the changes of the group list, as pure functions.
+- `driver`: decides each step on the leader of group 0, and serves operators.
+- `follower`: seals this node's parents as the list demands, and reports on them.
+- `builder`: writes the first snapshots of a sealed parent's children.
+"""

@@ -1,0 +1,158 @@
+"""`ChildBuilder`: writes the first snapshots of a sealed parent's children on one node, for one attempt.
+
+The children do not exist in the log yet. `Wal.adopt_list` creates them from these snapshots once they are listed.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from functools import partial
+
+import msgspec
+
+from raftlog.core.membership import MembershipAt
+from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.core.split import Attempt, BuiltChildren, Split
+from raftlog.machine.applying.children import ChildState, Division
+from raftlog.machine.applying.group_state import rebuild
+from raftlog.machine.division import NotDivisible
+from raftlog.machine.seal import Seal
+from raftlog.node.fork import ForkFailed
+from raftlog.node.group_manager import GroupManager
+from raftlog.node.replica import Replica
+from raftlog.node.snapshots.schedule import SMALL_STATE
+from raftlog.storage import DiskError
+from raftlog.util.text import describe_error
+
+_POLL_SECONDS = 0.005
+_FORK_POLLS = 400
+"""How long a fork waits for the commands of other groups to end, before the state is captured instead."""
+_RETRY_SECONDS = 1.0
+
+
+class _AttemptEnded(Exception):
+    """The children have started without this node, or the attempt was withdrawn."""
+
+
+class ChildBuilder:
+    """Divides a sealed state, in forks if it is large.
+
+    Invariants: a child's snapshots change only while this node's newest list has the attempt, so never after the child
+    has started here. A snapshot of the current attempt is never removed, because the driver may have counted it.
+    """
+
+    def __init__(
+        self, parent: Replica, machines: GroupManager, split: Split, attempt: Attempt, seal: Seal
+    ) -> None:
+        self._parent = parent
+        self._context = parent.context
+        self._machines = machines
+        self._seal = seal
+        self._children = split.children_of(parent.group)
+        self._division = Division(self._children, split.shards)
+        membership = attempt.first_membership(seal.versions, parent.membership.restored_at)
+        self._meta = SnapshotMeta(seal.at, MembershipAt(0, membership), seal.log_time)
+        self.attempt = attempt
+        self.failure = ""
+        """Why the state cannot be divided."""
+        self.obstacle = ""
+        """The last disk error, after which the builder tries again."""
+
+    @property
+    def is_current(self) -> bool:
+        splits = self._machines.listed.splits
+        return not self._parent.has_ended and any(split.attempt == self.attempt for split in splits)
+
+    @property
+    def built(self) -> BuiltChildren | None:
+        """The children's snapshots, once all are durable. They may be from before a restart."""
+        newest = map(self._context.wal.snapshots.newest, self._children.values())
+        digests = tuple(each.digest for each in newest if each is not None and each.meta == self._meta)
+        if len(digests) < len(self._children):
+            return None
+        return BuiltChildren(self._seal.at, self._seal.versions, self._parent.membership.restored_at, digests)
+
+    async def run(self) -> None:
+        """Return once `built` or `failure` is set, or the attempt has ended."""
+        while self.built is None and not self.failure:
+            try:
+                async for child in self._divide():
+                    await self._store(child)
+            except _AttemptEnded:
+                return
+            except DiskError as error:
+                self.obstacle = f"cannot write a snapshot: {error}"
+                await asyncio.sleep(_RETRY_SECONDS)
+            except (NotDivisible, ForkFailed) as error:
+                self.failure = str(error).removeprefix(f"{NotDivisible.__name__}: ") or describe_error(error)
+            except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
+                self.failure = describe_error(error)
+
+    async def _divide(self) -> AsyncIterator[ChildState]:
+        applier, context, forker = self._parent.applier, self._context, self._context.copies
+        if forker is not None and forker.is_available and self._parent.size > SMALL_STATE:
+            # One fork at a time, because each ends up with its own copy of most of the state.
+            for part in self._division.parts:
+                if not await self._wait_for_fork():
+                    break
+                encoded = await forker.begin(partial(self._divide_in_fork, part), urgent=True)
+                for child in msgspec.msgpack.decode(encoded, type=list[ChildState]):
+                    yield child
+            else:
+                return
+        await self._wait_for_state()
+        pieces = await context.offload.run(partial(list[bytes], applier.write(applier.capture())))
+        children = self._division.of_snapshot(applier, pieces)
+        while (next_child := await context.offload.run(partial(next, children, None))) is not None:
+            yield next_child
+
+    def _divide_in_fork(self, part: list[int]) -> bytes:
+        return msgspec.msgpack.encode(list(self._division.of_copy(self._parent.applier, part)))
+
+    async def _wait_for_fork(self) -> bool:
+        for _ in range(_FORK_POLLS):
+            await self._wait_for_state()
+            if not self._context.runs_state_machine_code:
+                return True
+            await asyncio.sleep(_POLL_SECONDS)
+        return False
+
+    async def _wait_for_state(self) -> None:
+        """Wait until the sealed state may be read. It may have been replaced by a snapshot, or found to be wrong."""
+        parent = self._parent
+        while self.is_current:
+            if parent.apply_queue.can_capture and not parent.query_refusal() and not parent.quarantine:
+                if (
+                    (seal := parent.applier.seal) is not None
+                    and seal.at == self._seal.at
+                    and not seal.is_released
+                ):
+                    return
+            await asyncio.sleep(_POLL_SECONDS)
+        raise _AttemptEnded
+
+    async def _store(self, child: ChildState) -> None:
+        applier, snapshots = self._parent.applier, self._context.wal.snapshots
+        if not self.is_current:
+            raise _AttemptEnded
+        # A child that has started cannot go back to its parent, so prove first that the snapshot can be restored.
+        state = await self._context.offload.run(
+            partial(applier.run_isolated, rebuild, child.pieces, child.group, applier.class_versions, None)
+        )
+        async with self._machines.storing_list:
+            if not self.is_current:
+                raise _AttemptEnded
+            if (newest := snapshots.newest(child.group)) is not None and newest.meta == self._meta:
+                return
+            for outdated in snapshots.all(child.group):
+                await snapshots.drop(outdated)
+            writer = snapshots.begin(child.group, self._meta, id := snapshots.new_id())
+            try:
+                for piece in child.pieces:
+                    await writer.write(piece)
+                await writer.commit(child.digest)
+            except DiskError:
+                with suppress(DiskError):
+                    await snapshots.remove_attempt(id)
+                raise
+            self._context.restored_states[id, applier.class_versions.make] = state

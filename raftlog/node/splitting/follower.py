@@ -1,0 +1,170 @@
+"""`SplitFollower`: carries out on one node what the group list says about splits."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+
+from raftlog.core.group_list import GroupList
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.core.split import Attempt, ParentReport, Split, replacing_split
+from raftlog.machine.seal import Seal, SealAction, SealChange
+from raftlog.node.group_manager import GroupHost, GroupManager
+from raftlog.node.replica import Replica
+from raftlog.node.splitting.builder import ChildBuilder
+from raftlog.util.units import format_size
+
+_EARLY_CAMPAIGNS = 10
+_MAX_HANDLER_LAG = 5.0
+"""The age in seconds of a handler's oldest event above which a parent is not sealed. The seal waits for handlers."""
+
+
+class SplitFollower:
+    """Changes the seals of the groups that this node leads, builds children, and reports to the driver."""
+
+    def __init__(
+        self,
+        node: GroupHost,
+        machines: GroupManager,
+        replicas: Mapping[GroupId, Replica],
+        free_bytes: Callable[[], int | None],
+        announce: Callable[[], object],
+    ) -> None:
+        """`announce` sends this node's report to the leader of group 0."""
+        self._node = node
+        self._machines = machines
+        self._replicas = replicas
+        self._free_bytes = free_bytes
+        self._announce = announce
+        self._state = replicas[META_GROUP].raft.state
+        self._builders: dict[GroupId, ChildBuilder] = {}
+        self._proposing: set[GroupId] = set()
+        self._campaigns = Counter[GroupId]()
+        self._is_running = False
+
+    def start_if_needed(self, replica: Replica) -> None:
+        """Start to follow the list if it has a running split, or if a replica has a seal that may have to change."""
+        listed = self._machines.listed
+        if not self._is_running and (listed.is_splitting or _has_open_seal(listed, replica)):
+            self._is_running = True
+            self._node.start_background(self._run())
+
+    def reports(self) -> Iterator[ParentReport]:
+        """Yield the state of each split's next parent and, once the split has finished, of all its parents."""
+        for split in self._machines.listed.splits:
+            if split.finished_at:
+                for parent in filter(self._replicas.__contains__, split.parents):
+                    yield ParentReport(parent, archived=self._node.archived(parent))
+            elif (group := split.next_parent) is not None and (
+                replica := self._replicas.get(group)
+            ) is not None:
+                if (builder := self._builders.get(group)) is None:
+                    yield ParentReport(group, replica.size, self._obstacle(replica))
+                else:
+                    number = builder.attempt.number
+                    yield ParentReport(
+                        group, replica.size, builder.obstacle, number, builder.built, builder.failure
+                    )
+
+    def _obstacle(self, replica: Replica) -> str:
+        if reason := replica.health.why_not_counted:
+            return f"the replica {reason}"
+        if (free := self._free_bytes()) is not None and free < 2 * replica.size:
+            return f"the new shards need {format_size(2 * replica.size)} of free disk space"
+        for handler in replica.handler_statuses():
+            if handler.is_missing or handler.is_held or handler.lag_seconds > _MAX_HANDLER_LAG:
+                return f"the handler {handler.name} is missing or behind: see `raftlog handlers list`"
+        return replica.membership.versions.why_no_splits()
+
+    async def _run(self) -> None:
+        try:
+            while self._follow(self._machines.refresh_list()):  # noqa: ASYNC110 - no event covers all inputs
+                await asyncio.sleep(self._state.settings.heartbeat / 1e6)
+        finally:
+            self._is_running = False
+
+    def _follow(self, listed: GroupList) -> bool:
+        """Take the steps that are due, and return whether more may follow."""
+        cluster, has_seals = self._node.cluster_id, False
+        self._builders = {group: builder for group, builder in self._builders.items() if builder.is_current}
+        for group, replica in self._replicas.items():
+            seal = replica.applier.seal
+            has_seals |= _has_open_seal(listed, replica)
+            change = next_seal_change(listed, cluster, group, seal) if replica.raft.leads else None
+            is_draining = change is not None and change.action is SealAction.SEAL
+            if replica.proposals.handlers.is_draining != is_draining:
+                replica.proposals.handlers.is_draining = is_draining
+                replica.context.schedule_full_run()
+            if change is not None:
+                self._propose(replica, change)
+            self._campaign_early(listed, replica)
+        for split in listed.splits:
+            if split.attempt is not None and split.cluster == cluster:
+                self._start_builder(split, split.attempt)
+        # Free the states of children that will not start here.
+        states = self._node.restored_states
+        for key in list(states):
+            if not listed.is_splitting or self._node.wal.snapshots.find(key[0]) is None:
+                del states[key]
+        return has_seals or listed.is_splitting
+
+    def _propose(self, replica: Replica, change: SealChange) -> None:
+        group = replica.group
+        is_early = change.action is SealAction.SEAL and replica.applier.outbox.has_events
+        if group not in self._proposing and not is_early and not replica.membership.versions.why_no_splits():
+            self._proposing.add(group)
+            replica.proposals.submit([change.command], lambda results: self._proposing.discard(group))
+            replica.context.schedule_run()
+
+    def _start_builder(self, split: Split, attempt: Attempt) -> None:
+        parent = split.parents[len(split.seals)]
+        replica = self._replicas.get(parent)
+        if replica is None or parent in self._builders or self._state.node not in attempt.membership.voters:
+            return
+        seal = replica.applier.seal
+        if seal is not None and (seal.cluster, seal.attempt) == (split.cluster, attempt.number):
+            self._builders[parent] = ChildBuilder(replica, self._machines, split, attempt, seal)
+            self._node.start_background(self._build(self._builders[parent]))
+
+    async def _build(self, builder: ChildBuilder) -> None:
+        await builder.run()
+        self._announce()
+
+    def _campaign_early(self, listed: GroupList, replica: Replica) -> None:
+        """Spare a new child its first election timeout, during which its keys would still pause."""
+        state, child = replica.raft.state, listed.find(replica.group)
+        if child is None or child.birth is None or state.term != child.birth.seal.term:
+            return
+        if state.chosen_leader == state.node and self._campaigns[child.id] < _EARLY_CAMPAIGNS:
+            self._campaigns[child.id] += 1
+            replica.raft.campaign(self._node.clock.monotonic())
+            replica.context.schedule_full_run()
+
+
+def _has_open_seal(listed: GroupList, replica: Replica) -> bool:
+    """Return whether a replica has yet to lift its seal, or to release its state."""
+    if (seal := replica.applier.seal) is not None:
+        return not seal.is_released
+    return bool(listed.splits) and replacing_split(listed.splits, replica.group) is not None
+
+
+def next_seal_change(
+    listed: GroupList, cluster: ClusterId, group: GroupId, seal: Seal | None
+) -> SealChange | None:
+    """Return the change that brings a group's seal in line with a committed list, which may be outdated."""
+    if (
+        listed.cluster not in (None, cluster)
+        or listed.was_removed(group)
+        or (seal is not None and seal.is_released)
+    ):
+        return None
+    if (replacing := replacing_split(listed.splits, group)) is not None:
+        if seal is None:  # this replica lags, or was restored from a backup that precedes the seal
+            return SealChange(SealAction.SEAL, cluster, 0)
+        return SealChange(SealAction.RELEASE, seal.cluster, seal.attempt) if replacing.finished_at else None
+    splits = (split for split in listed.splits if split.next_parent == group and split.cluster == cluster)
+    wanted = next((split.attempt.number for split in splits if split.attempt), None)
+    if seal is None:
+        return None if wanted is None else SealChange(SealAction.SEAL, cluster, wanted)
+    # A list from before the attempt does not know whether the children have started.
+    is_withdrawn = seal.cluster != cluster or (seal.attempt != wanted and 0 < seal.attempt < listed.changes)
+    return SealChange(SealAction.LIFT, seal.cluster, seal.attempt) if is_withdrawn else None

@@ -1,0 +1,1 @@
+"""Tests of splitting shards, and of placing existing state machines."""
