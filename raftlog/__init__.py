@@ -9,6 +9,7 @@ The public API, by task:
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
   `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
   `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
+- Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
@@ -48,6 +49,7 @@ from raftlog.machine.calls import (
     decode_result,
     encode_call,
 )
+from raftlog.machine.division import NotDivisible, Owns
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
 from raftlog.machine.handler import Delivery, handler
@@ -68,6 +70,7 @@ from raftlog.machine.protocols import (
     WithholdsEvents,
 )
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.saving.marks import ByKey, Copied
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import ANY_SHARD, NotShardable, has_shard_tag, shard_of_key
@@ -192,6 +195,7 @@ __all__ = [
     "BindsToSessions",
     "BlockingCalls",
     "BlockingClient",
+    "ByKey",
     "CallError",
     "CallFailed",
     "CallForbidden",
@@ -203,6 +207,7 @@ __all__ = [
     "ComparedInParts",
     "ConsolePage",
     "Context",
+    "Copied",
     "Database",
     "Delivery",
     "EmittedTooMuch",
@@ -235,6 +240,7 @@ __all__ = [
     "MemberInfo",
     "Method",
     "NeedsThread",
+    "NotDivisible",
     "NotReplicable",
     "NotShardable",
     "NotText",
@@ -243,6 +249,7 @@ __all__ = [
     "OutOfOrder",
     "Outcome",
     "OwnNode",
+    "Owns",
     "ParentProcess",
     "Past",
     "Portable",

@@ -1,9 +1,28 @@
-"""How a state machine's state divides between the children of a split."""
+"""How a state machine's state divides between the children of a split.
 
-from collections.abc import Collection
+A class marks each saved attribute `ByKey` or `Copied`, or defines the hook `keep_keys(self, owns)`. The marks are
+applied first, so a hook can recompute a total from a marked dict. A hook is responsible for the unmarked state of its
+own class and of that class's bases, but not for attributes that subclasses add.
+"""
 
-from raftlog.machine.shard_key import ShardKey, shard_of_key
+import inspect
+from collections.abc import Collection, MutableMapping
+from itertools import filterfalse
+from typing import Any
+
+from msgspec import inspect as shapes
+
+from raftlog.machine.inheritance import attributes_outside, most_derived
+from raftlog.machine.saving.attributes import saved_type
+from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.shard_key import ShardKey, is_key_type, shard_of_key
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.typed_machine import Machine, state_annotations
+from raftlog.machine.values.nodes import unwrapped
+from raftlog.machine.values.type_tree import UnsupportedType, type_tree
+
+_HOOK = "keep_keys"
 
 
 class NotDivisible(ValueError):
@@ -11,7 +30,15 @@ class NotDivisible(ValueError):
 
 
 class Owns:
-    """The argument of `keep_keys`: call it with a key to learn whether this copy of the state keeps that key."""
+    """The argument of `keep_keys`: call it with a key to learn whether this copy of the state keeps that key.
+
+    `keep_keys` must be deterministic. It may run several times, each time on a smaller copy.
+
+    Example:
+        def keep_keys(self, owns: Owns) -> None:
+            self.orders = {id: order for id, order in self.orders.items() if owns(order.user)}
+            self.revenue = self.revenue if owns.is_first else 0
+    """
 
     def __init__(self, kept: Collection[int], among: Collection[int], shards: int) -> None:
         """Describe a copy that has the shards `among`, and keeps those in `kept`. There are `shards` in total."""
@@ -26,15 +53,95 @@ class Owns:
         return shard_of_key(key, self._shards) in self._kept
 
 
+def declares_division(machine: type[StateMachine]) -> bool:
+    """Return whether a class has any mark or hook, even if they do not cover its whole state."""
+    return bool(_hook_owners(machine) or _marked_attributes(machine))
+
+
 def why_not_divisible(machine: type[StateMachine]) -> str | None:
-    """Return why a class does not say how its state divides, or None."""
-    if hasattr(machine, "keep_keys"):
-        return None
-    return f"{machine.name} does not say how its state divides: define keep_keys(self, owns)"
+    """Return why a class does not say how its whole state divides, or None."""
+    if not issubclass(machine, Machine):
+        return f"{machine.name} cannot be divided, because only a subclass of Machine has shard keys"
+    if hasattr(machine, "use_scratch_folder"):
+        return f"{machine.name} cannot be divided, because it keeps its state in files"
+    owners, marked = _hook_owners(machine), _marked_attributes(machine)
+    remedy = f"define {_HOOK}(self, owns)"
+    if hasattr(machine, _HOOK) and not _is_hook(getattr(machine, _HOOK)):
+        remedy += f" as a plain method with exactly these parameters, unlike the present {_HOOK}"
+    for name, hint in marked.items():
+        if len(marks_of(hint)) > 1:
+            return f"{machine.__name__}.{name} is marked both ByKey and Copied: remove one mark"
+        if ByKey in marks_of(hint) and not _has_shard_keys(hint):
+            return (
+                f"{machine.__name__}.{name} is marked ByKey, but is no dict or set whose keys are str, bytes, int, "
+                f"UUID or an enum: remove the mark, and {remedy}"
+            )
+    problem = f"{machine.name} does not say how its state divides"
+    for part in machine._saving_bases or (() if machine._state else (machine,)):
+        if not any(part in owner.__mro__ for owner in owners):
+            return f"{problem}: {part.__name__} writes its own snapshots, so {remedy}"
+    uncovered = set(attributes_outside(machine, owners, Machine)) - marked.keys()
+    if names := [name for name in (machine._state.names if machine._state else ()) if name in uncovered]:
+        return (
+            f"{problem}: mark {', '.join(map(repr, names))} as Annotated[..., ByKey] or Annotated[..., Copied], "
+            f"or {remedy} (`raftlog docs splitting`)"
+        )
+    return None
 
 
 def keep_keys(machine: StateMachine, owns: Owns) -> None:
     """Remove the other children's keys from a state. Raises NotDivisible, or whatever the class raises."""
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
-    getattr(machine, "keep_keys")(owns)  # noqa: B009
+    for name, hint in _marked_attributes(type(machine)).items():
+        if ByKey not in marks_of(hint) or not (entries := getattr(machine, name, None)):
+            continue
+        # Change a container in place, so that it keeps its type, order and factory.
+        foreign = list(filterfalse(owns, entries))
+        if isinstance(entries, MutableMapping):
+            for key in foreign:
+                del entries[key]
+        else:
+            entries -= set(foreign)
+            setattr(machine, name, entries)
+    for owner in _hook_owners(type(machine)):
+        vars(owner)[_HOOK](machine, owns)
+
+
+def _hook_owners(machine: type) -> list[type]:
+    """Return the classes whose hooks must be called. Independent bases do not call each other's hooks."""
+    definers = {hook: base for base in machine.__mro__ if _is_hook(hook := vars(base).get(_HOOK))}
+    return most_derived(list(definers.values()))
+
+
+def _is_hook(member: object) -> bool:
+    """Return False for a command or helper that merely has the hook's name."""
+    return inspect.isfunction(member) and list(inspect.signature(member).parameters)[1:] == ["owns"]
+
+
+def _marked_attributes(machine: type[StateMachine]) -> dict[str, Any]:
+    try:
+        hints = state_annotations(machine) if issubclass(machine, Machine) else {}
+    except MachineRefused:  # a class that writes its own snapshots may have any annotations
+        return {}
+    return {name: hint for name, hint in hints.items() if marks_of(hint)}
+
+
+def _has_shard_keys(hint: Any) -> bool:
+    def is_keyed(node: shapes.Type) -> bool:
+        match unwrapped(node):
+            case (
+                shapes.DictType(key_type=key)
+                | shapes.SetType(item_type=key)
+                | shapes.FrozenSetType(item_type=key)
+            ):
+                return is_key_type(key)
+            case shapes.UnionType(types=alternatives):
+                return all(isinstance(each, shapes.NoneType) or is_keyed(each) for each in alternatives)
+            case _:
+                return False
+
+    try:
+        return is_keyed(type_tree(saved_type(without_marks(hint))))
+    except UnsupportedType:
+        return False

@@ -14,7 +14,7 @@ _HOOKS = ("session_ended", "shift_times", "begin_history")
 def saving_classes(cls: type, root: type, methods: Sequence[str]) -> list[type]:
     """Return the most derived classes between `cls` and `root` that define any of the snapshot `methods` themselves."""
     classes = [base for base in _classes_below(cls, root) if "_composed" not in vars(base)]
-    return _most_derived([base for base in classes if any(name in vars(base) for name in methods)])
+    return most_derived([base for base in classes if any(name in vars(base) for name in methods)])
 
 
 def attributes_outside(cls: type, parts: Sequence[type], root: type) -> list[str]:
@@ -32,7 +32,7 @@ def join_bases(cls: type, root: type) -> None:
     if others:
         cls.__new__ = _combine_initial_state(first, others)  # type: ignore[method-assign, assignment]
     for name in _HOOKS:
-        owners = _most_derived([base for base in _classes_below(cls, root) if name in vars(base)])
+        owners = most_derived([base for base in _classes_below(cls, root) if name in vars(base)])
         # A hook that mentions its own name calls the other bases itself, so it must not be chained again.
         if len(owners) > 1 and not any(name in vars(owner)[name].__code__.co_names for owner in owners):
             setattr(cls, name, _call_all([vars(owner)[name] for owner in owners]))
@@ -67,5 +67,5 @@ def _classes_below(cls: type, root: type) -> list[type]:
     return [base for base in cls.__mro__ if base not in root.__mro__]
 
 
-def _most_derived(classes: Sequence[type]) -> list[type]:
+def most_derived(classes: Sequence[type]) -> list[type]:
     return [base for base in classes if not any(base in subclass.__mro__[1:] for subclass in classes)]

@@ -175,18 +175,18 @@ def _locate(where: str, shape: type[msgspec.Struct], path: str) -> str:
         is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
         steps.append(str(names.index(name) + 1) if is_array else field.encode_name)
         node = unwrapped(field.type)
-    if not _is_key_type(node):
+    if not is_key_type(node):
         raise MachineRefused(f"{problem} a shard key must be {_KEY_TYPES}")
     return f"argument {'.'.join(steps)}"
 
 
-def _is_key_type(node: shapes.Type) -> bool:
+def is_key_type(node: shapes.Type) -> bool:
     """Return whether equal values of a type always have equal text, unlike `1.0` and `1`, or one date in two zones."""
     match node:
         case shapes.Metadata(type=inner):
-            return _is_key_type(inner)
+            return is_key_type(inner)
         case shapes.UnionType(types=alternatives):
-            return all(map(_is_key_type, alternatives))
+            return all(map(is_key_type, alternatives))
         case shapes.LiteralType(values=values):
             return all(type(value) in (str, int) for value in values)
         case shapes.EnumType(cls=members):

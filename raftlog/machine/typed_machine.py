@@ -22,6 +22,7 @@ from raftlog.machine.method import Call, Method, calls_decoder
 from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState
+from raftlog.machine.saving.marks import without_marks
 from raftlog.machine.saving.strategy import choose_state
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
@@ -468,19 +469,24 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
             taken[wire_id] = name
 
 
-def _state_hints(cls: type[Machine]) -> dict[str, Any]:
-    """Return the type of each state attribute. Raises MachineRefused for a bad annotation or a mutable default."""
+def state_annotations(cls: type[Machine]) -> dict[str, Any]:
+    """Return the annotation of each state attribute, with its marks. Raises MachineRefused for a bad annotation."""
     try:
         hints = with_deferred_imports(
             cls, lambda: get_type_hints(cls, localns=dict(vars(cls)), include_extras=True)
         )
     except (NameError, TypeError) as error:
         raise MachineRefused(f"{cls.__name__} has an annotation that cannot be resolved: {error}") from None
-    state = {
+    return {
         name: get_args(hint)[0] if get_origin(hint) is Final else hint  # set in `__init__`
         for name, hint in hints.items()
         if not _is_constant(cls, name, hint)
     }
+
+
+def _state_hints(cls: type[Machine]) -> dict[str, Any]:
+    """Return the type of each state attribute. Raises MachineRefused for a bad annotation or a mutable default."""
+    state = {name: without_marks(hint) for name, hint in state_annotations(cls).items()}
     for name in state:
         if getattr(type(getattr(cls, name, None)), "__hash__", None) is None:
             raise MachineRefused(

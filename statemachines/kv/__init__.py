@@ -16,7 +16,18 @@ from typing import Any, ClassVar
 import msgspec
 from sortedcontainers import SortedList
 
-from raftlog import ANY_SHARD, Context, Event, LogClock, Machine, QuotaUsage, command, query
+from raftlog import (
+    ANY_SHARD,
+    Context,
+    Event,
+    LogClock,
+    Machine,
+    NotDivisible,
+    Owns,
+    QuotaUsage,
+    command,
+    query,
+)
 from statemachines.kv.history import Bounds, BulkDeletion, History, Write, snapshot_records
 from statemachines.kv.index import LiveItems, cut_keys, cut_prefix
 from statemachines.kv.operations import ITEM_OVERHEAD, KEY_OVERHEAD, DryRun, add_to_number, holds, stored_size
@@ -240,6 +251,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     console_view = "statemachines.kv.console:keys"
     http_front_end = "statemachines.kv.http:ROUTES"
     part_roles = "statemachines.kv.roles:part_roles"
+    varies_with_shards: ClassVar[tuple[str, ...]] = ("store_version", "list_keys")
+    """The merged queries whose results a split changes, because they add up the versions of all shards."""
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""
     _reclaimed_per_command: ClassVar[int] = 1000
@@ -252,6 +265,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if cls.part_roles == KeyValue.part_roles:  # in earlier releases, another base class decided this
             others = (vars(base).get("part_roles") for base in cls.__mro__ if base is not KeyValue)
             cls.part_roles = next(filter(None, others), cls.part_roles)
+        if cls.keep_keys is KeyValue.keep_keys:  # the hook must not hide a method of another base class
+            owners = [base for base in cls.__mro__ if base is not KeyValue and "keep_keys" in vars(base)]
+            if owners:
+                cls.keep_keys = vars(owners[0])["keep_keys"]  # type: ignore[method-assign]
         if "emits" in vars(cls) and BulkDeleted not in cls.emits:
             cls.emits = (*cls.emits, BulkDeleted)
         cls.__overridden_write = _first_overridden(cls, _WRITING)
@@ -782,6 +799,34 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if self.__history is not None:
             self.__history.bounds.gaps += ((self._version, context.log_time),)
         self._version = max(self._version, context.log_time)
+
+    def keep_keys(self, owns: Owns) -> None:
+        """Drop the keys that a split gives to other shards, with their TTLs and past versions.
+
+        Every shard keeps the store's version, its limits, and all erasures, whose keys are unknown. A subclass that
+        overrides this hook must call it.
+        """
+        if leases := sum(id > 0 for id in self.__leases):
+            raise NotDivisible(
+                f"a sharded store has no leases, and this store has {leases}: give each of their keys a TTL or bind "
+                "it to a session, then revoke the leases or let them expire"
+            )
+        view, self.__backlog = self.__backlog, None
+        stored = self._items if view is None else view.stored
+        self._items = kept = {key: stored[key] for key in filter(owns, self._keys)}
+        self._keys = SortedList(kept)
+        # Each shard finishes its part of a bulk deletion, and so emits the late events of its own keys.
+        if view is not None and (runs := [own for run in view.backlog if (own := list(filter(owns, run)))]):
+            kept.update((key, stored[key]) for run in runs for key in run if key in stored)
+            self.__add_to_backlog(runs)
+        self._expiring = {key: expiry for key, expiry in self._expiring.items() if key in kept}
+        self.__lease_of = {key: id for key, id in self.__lease_of.items() if key in kept}
+        for lease in self.__leases.values():
+            lease.keys = SortedList(key for key in lease.keys if key in kept)
+        self.__leases = {id: lease for id, lease in self.__leases.items() if lease.keys}
+        if self.__history is not None:
+            self.__history = self.__history.of_keys(owns)
+        self.__count_bytes()
 
     def capture(self) -> object:
         """Return shallow copies of the state for a snapshot. This takes about 50 ms per million keys."""

@@ -2,7 +2,8 @@
 
 from bisect import bisect_left, bisect_right
 from collections import deque
-from collections.abc import Iterator, Mapping, MutableSequence
+from collections.abc import Callable, Iterator, Mapping, MutableSequence
+from itertools import compress
 from operator import attrgetter
 from typing import TypeAlias
 
@@ -259,6 +260,24 @@ class History:
                 place = bisect_left(self.log, bulk.version, self.start, key=version_of)
                 self.bulks[number] = self.log[place] = copy
         return count
+
+    def of_keys(self, is_kept: Callable[[str], bool]) -> "History":
+        """Return a history with the same bounds, and the changes of only some keys."""
+        history, written = History(replace(self.bounds)), set(filter(is_kept, self.chains))
+        for item in self.log[self.start :]:
+            if isinstance(item, Write):
+                if item.key in written:
+                    history.add(item)
+            elif any(mask := list(map(is_kept, item.keys))):
+                history.add_bulk(
+                    replace(
+                        item,
+                        keys=list(compress(item.keys, mask)),
+                        previous=list(compress(item.previous, mask)),
+                        was_temporary=list(compress(item.was_temporary, mask)),
+                    )
+                )
+        return history
 
     def capture(self) -> HistoryView:
         return replace(self.bounds), self.log[self.start :]

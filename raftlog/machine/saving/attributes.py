@@ -58,7 +58,7 @@ class ClassState:
         """Build the encoders for the attribute types in `hints`. Raises MachineRefused if a type cannot be encoded."""
         self._owner = owner
         self._hints = hints
-        saved = self.saved_types = {name: _saved_type(hint) for name, hint in hints.items()}
+        saved = self.saved_types = {name: saved_type(hint) for name, hint in hints.items()}
         """What a snapshot holds for each attribute."""
         for name, hint in saved.items():
             if (why := why_unsupported(hint)) is not None:
@@ -207,7 +207,7 @@ class ClassState:
 
 def can_save(hint: Any, *, only_native: bool = True) -> bool:
     """Return whether a snapshot can hold an attribute with this annotation."""
-    return is_native(_saved_type(hint)) if only_native else why_unsupported(_saved_type(hint)) is None
+    return is_native(saved_type(hint)) if only_native else why_unsupported(saved_type(hint)) is None
 
 
 def attributes_of(machine: object) -> dict[str, object]:
@@ -267,7 +267,7 @@ def _container_advice(hint: Any) -> str | None:
     )
 
 
-def _saved_type(hint: Any) -> Any:
+def saved_type(hint: Any) -> Any:
     """Return the type that a snapshot stores for an annotation, such as `dict[K, V]` for `defaultdict[K, V]`."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is collections.Counter:
