@@ -63,6 +63,11 @@ class Checker:
         """The number of terms that had a leader."""
         return len(self._leaders.by_term)
 
+    @property
+    def stored_on(self) -> set[NodeId]:
+        """The nodes that have opened a replica, and have not deleted it."""
+        return set(self._durability.disks)
+
     def commit_index(self, node: NodeId) -> Index:
         """Return a node's commit index as of its last observation."""
         return self._running[node].committed

@@ -18,7 +18,8 @@ from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.fault_effects import FaultEffects
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.placement.decisions import PlacerDecisions
-from jepsen_like.sim.node.placement.replicas import OldFrame
+from jepsen_like.sim.node.placement.replicas import OldFrame, PlacedReplicas
+from jepsen_like.sim.node.placement.splits import check_split_steps
 from jepsen_like.sim.node.trace import Trace
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
@@ -28,6 +29,7 @@ from raftlog.core.entry import CommandId, Entry
 from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
+from raftlog.core.split import public_name, replacing_split
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.admin_port import SimAdminPort
@@ -74,6 +76,8 @@ class NodeTierContext:
         self.decisions = PlacerDecisions(plan, self.trace.count)
         self.unreplicated: set[str] = set()
         """The state machines for which the operator has asked for too few replicas to survive the loss of a disk."""
+        self.wanted_shards: dict[str, int] = {}
+        """The number of shards into which the operator splits each state machine, even after the faults."""
         self.deliver: Callable[[OldFrame], None]
         """Passes a frame to its receiver again, unless a fault is in the way."""
         # The environment, and what faults have done to it.
@@ -151,10 +155,8 @@ class NodeTierContext:
             raise Violation("G1", f"{node} has the list {listed}, another has {self._lists[listed.changes]}")
         for listed_group in listed.groups:
             if listed_group.id not in self.groups:
-                classes = self.classes[listed_group.spec]
-                self.groups[listed_group.id] = SimGroup(classes, listed_group, leases=self.plan.leases_hold)
-                self.trace.count("event/group-born")
-            elif _unplaced(self.groups[listed_group.id].listed) != _unplaced(listed_group):
+                self._add_group(listed, listed_group)
+            elif _constant_part(self.groups[listed_group.id].listed) != _constant_part(listed_group):
                 raise Violation(
                     "G1", f"{node} lists {listed_group}, which was {self.groups[listed_group.id].listed}"
                 )
@@ -163,6 +165,8 @@ class NodeTierContext:
                 raise Violation("G1", f"{node} would use the id {listed.next_id} again")
             before, self.listed = self.listed, listed
             if listed.cluster is not None:
+                check_split_steps(before, listed, self.trace.count)
+                self._follow_renames(listed)
                 self._placements_changed(before, listed)
             self.trace.count(f"event/groups-{len(listed.groups) + 1}")
         for group in self.groups.values():
@@ -170,13 +174,35 @@ class NodeTierContext:
                 group.ended_at = self.loop.micros
                 self.trace.count("event/group-ended")
 
+    def _add_group(self, listed: GroupList, new: ListedGroup) -> None:
+        parent = None if new.birth is None else self.groups[new.birth.parent]
+        classes = self.classes[new.spec] if parent is None else parent.machines.classes
+        group = self.groups[new.id] = SimGroup(classes, new, leases=self.plan.leases_hold)
+        self.trace.count("event/group-born")
+        if parent is not None:
+            if (split := replacing_split(listed.splits, parent.id)) is None:
+                raise Violation("G15", f"{new.name} is listed, and no split has started it")
+            self.classes.setdefault(new.spec, classes)  # group 0 had no spec
+            group.descend_from(parent, split)
+
+    def _follow_renames(self, listed: GroupList) -> None:
+        for renamed in listed.groups:
+            group = self.groups[renamed.id]
+            if group.listed is not None and group.listed.name != renamed.name:
+                if group.parent is None and group.split is None:
+                    raise Violation("G1", f"{group.listed.name} becomes {renamed.name} without a split")
+                group.listed = replace(group.listed, name=renamed.name)
+
     def _placements_changed(self, before: GroupList, after: GroupList) -> None:
         for id, placement in after.placements.items():
-            replicas = self.groups[id].replicas
-            assert replicas is not None, f"group {id} was created without a placement"
+            group = self.groups[id]
+            if (replicas := group.replicas) is None:
+                replicas = group.replicas = PlacedReplicas(group.checker.log, placement)
+                replicas.stored = group.checker.stored_on
+                self.trace.count("event/first-placement")
             if {*placement.nodes} - {*replicas.placement.nodes}:
                 self.trace.count("event/replica-moved")
-            with self.groups[id].naming_violations():
+            with group.naming_violations():
                 replicas.placement_changed(placement)
         self.decisions.list_changed(before, after, self.checker.log.removed_nodes)
 
@@ -286,8 +312,8 @@ class NodeTierContext:
             self.trace.note("net", "violation", str(problem))
 
 
-def _unplaced(listed: ListedGroup | None) -> ListedGroup | None:
-    return listed and replace(listed, placement=None)
+def _constant_part(listed: ListedGroup | None) -> ListedGroup | None:
+    return listed and replace(listed, placement=None, name=public_name(listed.name))
 
 
 def client_address(name: str, moves: int = 0) -> str:

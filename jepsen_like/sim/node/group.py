@@ -8,16 +8,19 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cached_property
 
 from jepsen_like.sim.invariants import Checker
 from jepsen_like.sim.node.placement.replicas import PlacedReplicas
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import CommandId, Entry
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import META_GROUP, Micros
+from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.membership import Membership, MembershipAt
+from raftlog.core.split import Split
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.children import Division
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.state_machine import StateMachine
 
@@ -54,6 +57,18 @@ class SimGroup:
         """The number of poison commands, which no node can apply, that clients have yet to send."""
         self.skipped: tuple[CommandId, ...] = ()
         """The commands that the operator told every starting node to skip."""
+        self.parent: SimGroup | None = None
+        """The group from whose state a split has created this group."""
+        self.split: Split | None = None
+        """The split that has started this group's children."""
+
+    def descend_from(self, parent: "SimGroup", split: Split) -> None:
+        """Make this new group a child, whose log continues after its parent's seal."""
+        seal = split.seal_of(parent.id)
+        assert seal is not None, f"{split} has not started the children of group {parent.id}"
+        self.parent, parent.split = parent, split
+        self.checker.log.inherit(parent.checker.log, seal)
+        self.machines.used |= parent.machines.used
 
     @property
     def membership(self) -> Membership:
@@ -61,15 +76,35 @@ class SimGroup:
         return self.checker.log.membership.membership
 
     def committed_log(self) -> tuple[Entry, ...]:
-        """Return all entries that are known to be committed, in order."""
+        """Return all entries that are known to be committed, in order. A child's entries begin after the seal."""
+        return self.log_with_ancestors()[self.checker.log.inherited :]
+
+    def log_with_ancestors(self) -> tuple[Entry, ...]:
+        """Return the committed entries from index 1 on, including those that a child has inherited."""
         entries = (self.checker.log.entry(index) for index in range(1, len(self.checker.log) + 1))
         return tuple(entry for entry in entries if entry is not None)
 
     def new_applier(self) -> Applier:
-        """Return a fresh applier of the latest class in use, for replaying the log."""
-        return Applier(
+        """Return a fresh applier of the latest class in use, for replaying `committed_log`."""
+        applier = Applier(
             self.machines.latest, group=self.id, versions=self.first_versions, skipped=self.skipped
         )
+        if self.parent is not None:
+            applier.restore(self.parent._first_states_of_children[self.id])
+        return applier
+
+    @cached_property
+    def _first_states_of_children(self) -> dict[GroupId, list[bytes]]:
+        """The snapshots that result from replaying the log up to the seal, and dividing that state."""
+        assert self.split is not None, f"group {self.id} has no children"
+        applier = self.new_applier()
+        for entry in self.committed_log():
+            applier.apply(entry)
+            if entry.id == self.split.seal_of(self.id):
+                break
+        division = Division(self.split.children_of(self.id), self.split.shards)
+        pieces = list(applier.write(applier.capture()))
+        return {child.group: child.pieces for child in division.of_snapshot(applier, pieces)}
 
     def with_name(self, problem: AssertionError) -> AssertionError:
         """Return the violation with this group's id in its message. Violations of group 0 are unchanged."""

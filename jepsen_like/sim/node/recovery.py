@@ -210,8 +210,13 @@ def _live_group_ids(world: World) -> list[GroupId]:
 
 async def _wait_for_groups(world: World, members: Sequence[Host]) -> list[GroupId]:
     """Wait until the group list is stable and each group has the cluster's members and a leader. Return the ids."""
-    if world.listed.changes or any(isinstance(fault, AddGroup) for fault in world.plan.faults):
+    if (
+        world.listed.changes
+        or world.wanted_shards
+        or any(isinstance(fault, AddGroup) for fault in world.plan.faults)
+    ):
         await _check_states_replaced(world, members, META_GROUP)
+        await _expect(world, "G15", GROWTH_FACTOR * _long_timeout(world), lambda: _unfinished_splits(world))
         if world.plan.placement is not None:
             await _check_moves_end(world, members, world.plan.placement.repair_after)
         await check_groups_follow(world, members, GROWTH_FACTOR * _long_timeout(world))
@@ -579,6 +584,18 @@ async def _expect(world: World, oracle: str, timeout: Micros, problems: Callable
     """Wait until `problems` yields nothing, or raise a `Violation` of `oracle` after `timeout`."""
     if not await world.wait_until(timeout, lambda: not any(problems()), every=_POLL_INTERVAL):
         raise Violation(oracle, f"after {timeout / 1e6} s without faults: {next(problems())}")
+
+
+def _unfinished_splits(world: World) -> Iterator[str]:
+    """Yield the splits that have a step left, including a removal of parents that falls within the run."""
+    for name, shards in world.wanted_shards.items():
+        if not any((split.name, split.shards) == (name, shards) for split in world.listed.splits):
+            yield f"the split of {name} into {shards} shards does not begin: {world.listed.splits}"
+    for split in world.listed.splits:
+        if not split.finished_at:
+            yield f"{split} does not finish: {_describe_groups(world, world.hosts)}"
+        elif split.keep_parents <= world.plan.span and world.listed.find(split.first_parent):
+            yield f"the parents of {split} are not removed"
 
 
 def _convergence_problems(world: World, members: Sequence[Host]) -> Iterator[str]:

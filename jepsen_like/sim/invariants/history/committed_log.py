@@ -38,6 +38,8 @@ class CommittedLog:
         self._memberships: list[MembershipAt] = []
         self._searched: Index = 0
         """The index up to which the log has been scanned for memberships. The scan is lazy."""
+        self.inherited: Index = 0
+        """The number of entries that a split's child has from its parent. They are in no log of the child."""
 
     def __len__(self) -> int:
         return len(self.positions)
@@ -50,6 +52,14 @@ class CommittedLog:
     def written_entries(self) -> Iterator[Entry]:
         """Yield every entry ever written, committed or not, the newest first."""
         return (entry for entry, _ in reversed(self._entries.values()))
+
+    def inherit(self, parent: "CommittedLog", seal: EntryId) -> None:
+        """Begin a child's log with its parent's entries up to `seal`, whose memberships do not apply to the child."""
+        if (last := parent.entry(seal.index)) is None or last.id != seal:
+            raise violation("G16", None, f"children begin at {seal}, which their parent has not committed")
+        self.positions = [(id, id.term) for id, _ in parent.positions[: seal.index]]
+        self._entries = {(id.term, id.index): parent._entries[id.term, id.index] for id, _ in self.positions}
+        self.inherited = self._searched = seal.index
 
     def knows(self, entry: Entry) -> bool:
         """Return whether any node has written an entry with this term and index."""
@@ -110,6 +120,10 @@ class CommittedLog:
         """Check that a snapshot or log base has the committed entry, log time and membership of its index (I13)."""
         if meta.last.index == 0:
             return
+        if meta.last.index < self.inherited:
+            raise violation(
+                "G16", node, f"has a snapshot at {meta.last}, before the seal at {self.inherited}"
+            )
         committed = self.entry(meta.last.index)
         safety.snapshot_is_committed(node, meta.last, None if committed is None else committed.id)
         if committed is not None and committed.log_time != meta.log_time:

@@ -75,7 +75,7 @@ class _Checker:
         self._folder = world.files
         self._record = record
         self._random = world.random_for("checks of the archive")
-        self._logs = {id: group.committed_log() for id, group in world.groups.items()}
+        self._logs = {id: group.log_with_ancestors() for id, group in world.groups.items()}
         self._restored: defaultdict[GroupId, dict[Index, EncodedState]] = defaultdict(dict)
         """The restored states by group and index, which `compare_states` compares with a replay of each log."""
         self._has_correct_clocks = not any(
@@ -185,7 +185,7 @@ class _Checker:
         for id, states in self._restored.items():
             applier = self._world.groups[id].new_applier()
             try:
-                for entry in self._logs[id][: max(states)]:
+                for entry in self._logs[id][applier.applied.index : max(states)]:
                     applier.apply(entry)
                     if entry.index in states and encoded_state(applier) != states[entry.index]:
                         raise Violation(
@@ -291,7 +291,7 @@ class _Checker:
         last = self._record.committed_by(group.id, self._record.pruned_from - 2 * _SLACK)
         spans = [span for span, step in self._options.keep if not step]
         since = max(copy.at, self._logs[META_GROUP][-1].log_time) - max(spans) if spans else 0
-        entries = self._logs[group.id][first:last]
+        entries = self._logs[group.id][max(first, group.checker.log.inherited) : last]
         return [entry for entry in entries if entry.log_time > since and entry.kind is EntryKind.COMMANDS]
 
     # -- 3. what the archive must not have

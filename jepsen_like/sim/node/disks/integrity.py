@@ -188,8 +188,21 @@ class DiskIntegrity:
         if not self._listed.is_on(group, self._id):
             raise Violation("G2", f"{self._name} reopens a group that it had removed")
         if group not in self.groups:
-            self.groups[group] = ExpectedDisk(self._empty_image(group))
+            self.groups[group] = ExpectedDisk(self._first_image(group))
         return self.groups[group]
+
+    def _first_image(self, id: GroupId) -> DiskImage:
+        """Return the content of a new replica. A child begins with its first snapshot, if this host has built it."""
+        if self._context.groups[id].parent is not None:
+            for stored in snapshots_on(self._platter()):
+                if stored.manifest.group == id:
+                    self._check_snapshot(stored)
+                    meta = stored.snapshot.meta
+                    return DiskImage(
+                        meta, HardState(meta.last.term, None, meta.last.index), [], stored.snapshot
+                    )
+            self._context.trace.count("event/child-began-empty")
+        return self._empty_image(id)
 
     def _empty_image(self, group: GroupId) -> DiskImage:
         listed = self._context.groups[group].listed
@@ -280,14 +293,21 @@ class DiskIntegrity:
     def _snapshots_changed(self, snapshots: Sequence[StoredSnapshot]) -> None:
         """Check each newly durable snapshot, and update every group's expected snapshot."""
         for stored in snapshots:
-            if stored.manifest.id.value not in self._seen_snapshot_ids:
-                self._seen_snapshot_ids.add(stored.manifest.id.value)
+            if not self._is_future_child(stored.manifest.group):
                 self._check_snapshot(stored)
         newest = {stored.manifest.group: stored.snapshot for stored in snapshots}
         for group, expected in self.groups.items():
             expected.set_snapshot(newest.get(group))
 
+    def _is_future_child(self, id: GroupId) -> bool:
+        """Return whether a group's snapshots may be from a withdrawn attempt. `opened` checks those that remain."""
+        group = self._context.groups.get(id)
+        return id not in self.groups and (group is None or group.parent is not None)
+
     def _check_snapshot(self, stored: StoredSnapshot) -> None:
+        if stored.manifest.id.value in self._seen_snapshot_ids:
+            return
+        self._seen_snapshot_ids.add(stored.manifest.id.value)
         group = self._context.groups[stored.manifest.group]
         with group.naming_violations():
             if not self._context.diverged:

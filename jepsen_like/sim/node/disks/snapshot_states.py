@@ -8,6 +8,7 @@ import xxhash
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.images import StoredSnapshot
 from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.placement.splits import check_stays_sealed
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.digests import Origin
 from raftlog.core.ids import GroupId, Index
@@ -80,9 +81,16 @@ class SnapshotStates:
     def _replay(self, group: SimGroup) -> None:
         applier = group.new_applier()
         last, name, state = self._final_states.get(group.id, _NO_STATE)
+        if group.listed and group.listed.birth and group.listed.birth.digest != applier.digest:
+            raise Violation(
+                "G16", f"it begins with another state than its parent's log gives at {applier.applied}"
+            )
+        seal = None if group.split is None else group.split.seal_of(group.id)
         try:
             for entry in group.committed_log():
                 applier.apply(entry)
+                if seal is not None:
+                    check_stays_sealed(applier, seal)
                 if (group.id, entry.index, applier.origin) in self._hashes:
                     self._compare(group.id, entry.index, applier)
                 if entry.index == last and encoded_state(applier) != state:

@@ -96,7 +96,9 @@ class PlacedReplicas:
                 self._candidates[sender] = max(last, self._candidates.get(sender, NOTHING))
                 if last < removal:
                     problem = f"campaigns with a log that ends at {last}"
-            case PreVoteResponse(granted=True) | VoteResponse(granted=True) if self._candidates[to] < removal:
+            case PreVoteResponse(granted=True) | VoteResponse(granted=True) if (
+                self._candidates.get(to, NOTHING) < removal
+            ):
                 problem = f"votes for n{to}, whose log ends at {self._candidates[to]}"
             case HeartbeatAck(round=0):
                 pass  # a rejection
