@@ -2,6 +2,7 @@
 
 - `determinism`: `check_machine`. Start here.
 - `upgrade`: `check_upgrade`.
+- `division`: the dry run of a split, which nodes use too.
 - `replicas`: runs one log through all checks.
 - `audit`, `subprocess_replay`: replay a log in this process and in a second one. `simulate` uses both, too.
 - `replay`, `command_log`: build a log, and apply it command by command.

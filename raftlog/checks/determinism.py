@@ -13,6 +13,7 @@ from typing import Final
 from raftlog.checks.audit import Defect
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, warn_stopped_early
+from raftlog.checks.division import find_division_problem
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.logs import LENGTH, MAX_STEPS, GeneratedLog, generate_log
 from raftlog.checks.generate.values import CannotGenerate
@@ -21,6 +22,7 @@ from raftlog.checks.state_growth import find_growing_sort
 from raftlog.checks.subprocess_replay import CannotImport
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.snapshot_check import check_restorable
+from raftlog.machine.division import declares_division
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 
@@ -71,6 +73,7 @@ def check_machine(
     - No integer argument above 2**53 is converted to a float and back.
     - No SQL statement depends on the order in which SQLite finds rows, or loses a fraction by dividing integers.
     - Queries, which run after every entry, change nothing.
+    - If the class has `ByKey`, `Copied` or `keep_keys`, a split keeps the results of keyed and merged queries.
     - Every command ends. A command that computes for over 1 s causes a `SlowCommandWarning`, as does a generated
       command that sorts more items with each call.
 
@@ -109,11 +112,12 @@ def check_machine(
         raise ValueError(f"{len(times)} times for {len(commands or ())} commands: give one for each")
     check_restorable(machine)
     slow_micros = None if slow is None else round(slow * 1e6)
+    generated: list[GeneratedLog] = []
     with Replicas(
         machine, queries, hash_seeds, faults=faults, invariant=invariant, slow=slow_micros
     ) as replicas:
         try:
-            defect, reproduction = _check(replicas, commands, times)
+            defect, reproduction = _check(replicas, commands, times, generated)
         except CannotImport as reason:
             raise CheckFailed(str(reason)) from None
     if replicas.slowest[0] >= SLOW:
@@ -125,6 +129,10 @@ def check_machine(
         warnings.warn(text, SlowCommandWarning, stacklevel=2)
     if defect is not None:
         raise CheckFailed(defect.problem + reproduction) from defect.cause
+    if declares_division(machine):
+        logs = [each.log for each in generated] if commands is None else [CommandLog(commands, times)]
+        if division_problem := find_division_problem(machine, logs, queries):
+            raise CheckFailed(division_problem)
     # The class is deterministic. Finally, look for a command that gets slower as the state grows.
     growth_problem = ""
     if commands is None and issubclass(machine, Machine):
@@ -137,11 +145,11 @@ def check_machine(
 
 
 def _check(
-    replicas: Replicas, commands: Sequence[bytes] | None, times: Sequence[Micros]
+    replicas: Replicas, commands: Sequence[bytes] | None, times: Sequence[Micros], logs: list[GeneratedLog]
 ) -> tuple[Defect | None, str]:
     """Check the given or generated commands. Return the first defect, and the reproduction to append to its message."""
     if commands is None:
-        failure = check_generated(replicas, DEFAULT_SEEDS, max_steps=MAX_GENERATED_STEPS)
+        failure = check_generated(replicas, DEFAULT_SEEDS, max_steps=MAX_GENERATED_STEPS, logs=logs)
         if failure is None:
             return None, ""
         generated_defect, shrunk_log = failure

@@ -45,8 +45,6 @@ class Owns:
         self._shards = shards
         self.is_first = min(among) in kept
         """True for exactly one copy, which also keeps any keys that were stored in the wrong shard."""
-        self.share = len(kept) / len(among)
-        """The expected share of the keys that this copy keeps."""
         self._kept = {*kept, *(set(range(shards)) - set(among) if self.is_first else ())}
 
     def __call__(self, key: ShardKey) -> bool:
@@ -54,8 +52,21 @@ class Owns:
 
 
 def declares_division(machine: type[StateMachine]) -> bool:
-    """Return whether a class has any mark or hook, even if they do not cover its whole state."""
-    return bool(_hook_owners(machine) or _marked_attributes(machine))
+    """Return whether a class has any mark or hook, apart from a hook that it inherits from a ready-made class."""
+    return bool(_marked_attributes(machine)) or any(
+        owner is machine or not owner.__module__.startswith("statemachines.")
+        for owner in _hook_owners(machine)
+    )
+
+
+def has_hook(machine: type[StateMachine]) -> bool:
+    """Return whether a class defines or inherits `keep_keys(self, owns)`."""
+    return bool(_hook_owners(machine))
+
+
+def attributes_marked(machine: type[StateMachine], mark: type) -> list[str]:
+    """Return the names of the attributes that have the mark `ByKey` or `Copied`."""
+    return [name for name, hint in _marked_attributes(machine).items() if mark in marks_of(hint)]
 
 
 def why_not_divisible(machine: type[StateMachine]) -> str | None:
@@ -93,8 +104,8 @@ def keep_keys(machine: StateMachine, owns: Owns) -> None:
     """Remove the other children's keys from a state. Raises NotDivisible, or whatever the class raises."""
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
-    for name, hint in _marked_attributes(type(machine)).items():
-        if ByKey not in marks_of(hint) or not (entries := getattr(machine, name, None)):
+    for name in attributes_marked(type(machine), ByKey):
+        if not (entries := getattr(machine, name, None)):
             continue
         # Change a container in place, so that it keeps its type, order and factory.
         foreign = list(filterfalse(owns, entries))

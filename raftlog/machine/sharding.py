@@ -67,6 +67,11 @@ def shard_of(call: Call, body: bytes, shards: int) -> int | None:
         raise NotShardable(f"the shard key cannot be computed: {error!r}") from None
 
 
+def keys_of(call: Call, body: bytes) -> Sequence[Any]:
+    """Return the shard keys of an encoded call that `shard_of` accepts."""
+    return () if call.shard_rule is None else call.shard_rule.keys_of(_arguments(call, body))
+
+
 def fits_any_shard(call: Call | None, body: bytes) -> bool:
     """Return whether any one shard may run an encoded call, for which `shard_of` has returned None."""
     return (

@@ -158,9 +158,11 @@ class Timers(Machine):
 
     def keep(self, is_kept: Callable[[Timer], bool]) -> None:
         """Remove the timers that belong to other children of a split."""
-        for timer in list(self._by_key.values()):
-            if not is_kept(timer):
-                self._remove(timer.key)
+        self._by_monotonic = SortedList(filter(is_kept, self._by_monotonic))
+        self._by_log_time = SortedList(filter(is_kept, self._by_log_time))
+        self._by_key = {timer.key: timer for timer in (*self._by_monotonic, *self._by_log_time)}
+        if not self._by_key:
+            self.since = self._numbers = 0
 
     def pop_fired(self) -> Timer | None:
         """Return and forget the timer that the last `fire` command removed. The caller must run the timer's call."""

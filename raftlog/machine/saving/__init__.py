@@ -2,6 +2,7 @@
 
 - `strategy`: chooses how a class is saved, and combines base classes that save themselves.
 - `attributes`: saves and restores annotated attributes.
+- `marks`: `ByKey` and `Copied`, which say how a split divides an attribute.
 - `plain_data`: captures dicts and lists cheaply, and encodes them in chunks.
 - `stream_format`: the framing and checksum of a snapshot stream.
 - `shared_file`: immutable files that snapshots refer to instead of copying them.
