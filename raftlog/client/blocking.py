@@ -272,7 +272,7 @@ class BlockingClient(BlockingCalls):
 
     def shards(self, machine: type[Machine]) -> list[Self]:
         """Return a view of this client for each shard of a state machine, like `Client.shards`."""
-        return [self.machine(shard._name) for shard in self._run(self._client.shards(machine))]
+        return [self.machine(shard._route_name) for shard in self._run(self._client.shards(machine))]
 
     def pipeline(self) -> "BlockingPipeline":
         """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`."""

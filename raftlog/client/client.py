@@ -24,10 +24,9 @@ from raftlog.client.options import ClientLimits
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
-from raftlog.core.group_list import shard_name
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.calls import call_error
-from raftlog.machine.directory import ServedMachine
+from raftlog.machine.directory import ServedMachine, StableName
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.result import Result
 from raftlog.machine.sessions import LONGEST_TTL, SHORTEST_TTL
@@ -212,6 +211,8 @@ class Client(Calls):
     async def shards(self, machine: type[Machine]) -> list[Self]:
         """Return a view of this client for each shard of a state machine, or only this client if there are no shards.
 
+        The calls of a view keep covering the same keys if its shard is split later.
+
         Raises:
             CallFailed: the cluster has no such state machine, or cannot be reached.
 
@@ -225,7 +226,8 @@ class Client(Calls):
         )
         if isinstance(target, Result):
             raise call_error(f"the shards of {machine.name}", target)
-        return [self.machine(shard_name(target.name, shard)) for shard in range(target.shards)] or [self]
+        names = (StableName.of(target.name, shard, target.shards) for shard in range(target.shards))
+        return [self.machine(name) for name in names] or [self]
 
     def pipeline(self) -> Pipeline:
         """Create a pipeline, whose commands are applied in call order. Close the pipeline before the client.
@@ -240,7 +242,7 @@ class Client(Calls):
             deadline=self._deadline,
             machine=self._machine,
             version=self._version,
-            name=self._name,
+            name=self._route_name,
         )
 
     def subscribe(
@@ -348,7 +350,7 @@ class Client(Calls):
 
     def _started_engine(self) -> Engine | None:
         """Return the engine of the selected or the first state machine, or None if it has not been called yet."""
-        return self._root._running_router().started_engine(self._name)
+        return self._root._running_router().started_engine(self._route_name)
 
     def _running_router(self) -> Router:
         if self._router is None:

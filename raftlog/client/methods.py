@@ -13,10 +13,11 @@ from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 from raftlog.client.dial_queue import place_to_read
 from raftlog.client.engine import Engine
 from raftlog.client.engine.blocking_attempts import RunOnLoop
-from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
+from raftlog.client.engine.pending_calls import COMMAND, SPLIT_MEANWHILE, CallState, PendingCall
 from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
 from raftlog.core.entry import KeyId
+from raftlog.core.ids import GroupId
 from raftlog.machine.calls import (
     CallError,
     CallFailed,
@@ -27,11 +28,13 @@ from raftlog.machine.calls import (
     not_a_method_error,
     version_of,
 )
+from raftlog.machine.directory import StableName
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.sharding import merge_results, partial_command_reason
+from raftlog.machine.state_machine import GROUPS
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import MISROUTED
@@ -88,6 +91,8 @@ class Calls:
         self._machine = machine
         self._version = version
         self._name = name
+        self._route_name = name
+        """The name by which calls are routed. A view from `Client.shards` has a `StableName` here."""
 
     @property
     def deadline(self) -> float:
@@ -122,7 +127,7 @@ class Calls:
             level=self._level if level is None else level,
             machine=self._machine if machine is None else machine,
             version=self._version,
-            name=self._name,
+            name=self._route_name,
             idempotency_key=self._key if idempotency_key is None else idempotency_key,
         )
 
@@ -159,7 +164,7 @@ class Calls:
         except AttributeError:
             raise not_a_method_error(method) from None
         body, level = spec.encode(*args, **kwargs), self._query_level() if spec.is_query else COMMAND
-        if self._key or (engine := self._routes().engine(self._name, spec, body)) is None:
+        if self._key or (engine := self._routes().engine(self._route_name, spec, body)) is None:
             return decode_result(method, await self._run(body, level, spec))
         call, answer = engine.queue_call(body, level, self._deadline, self._machine, spec.version, spec)
         try:
@@ -236,7 +241,8 @@ class Calls:
 
         The shards run the call at different instants. The list has a single result if the state machine is not
         sharded, or if the call has a shard key. The errors are those of `call`. A command that fails in some
-        shards, and may have taken effect in others, raises `CallUnknown`.
+        shards, and may have taken effect in others, raises `CallUnknown`. During a split, each key's group runs
+        the call once, and the list has results of both old and new shards.
 
         Example:
             carts = sum(await client.call_all_shards(Carts.count))
@@ -251,10 +257,11 @@ class Calls:
                 found := await self._find_engines(method.call, body, expires_at, all_shards=True), Result
             ):
                 return [decode_result(method, found)]
-            engines = found if isinstance(found, list) else [found]
-            results = await asyncio.gather(
-                *(self._send(one, body, level, method.call, expires_at) for one in engines)
-            )
+            if isinstance(found, list):
+                by_group = await self._send_to_each(found, body, level, method.call, expires_at)
+                results = [by_group[group] for group in sorted(by_group)]
+            else:
+                results = [await self._send(found, body, level, method.call, expires_at)]
         outcomes = [outcome_of(method, result) for result in results]
         errors = {shard: error for shard, error in enumerate(outcomes) if not isinstance(error, Ok)}
         if not errors:
@@ -265,6 +272,28 @@ class Calls:
             raise error
         reason = partial_command_reason(len(outcomes) - len(errors), len(outcomes), shard, str(error))
         raise CallUnknown(method.call.where, Refusal(reason)) from error
+
+    async def _send_to_each(
+        self, engines: Sequence[Engine], body: bytes, level: Level | None, method: Call, expires_at: float
+    ) -> dict[GroupId, Result]:
+        """Run a call in each group. Only the children of a parent that has not run the call get it instead."""
+
+        async def send(engine: Engine) -> dict[GroupId, Result]:
+            result, routes = await self._send(engine, body, level, method, expires_at), self._routes()
+            may_repeat = result is MISROUTED or (result is SPLIT_MEANWHILE and self._key)
+            if not (may_repeat and engine.is_split and isinstance(routes, Router)):
+                return {engine.group: result}
+            results = await self._send_to_each(
+                routes.successors(engine.group), body, level, method, expires_at
+            )
+            if result is SPLIT_MEANWHILE:  # a child's rejection says nothing about the attempt in the parent
+                results = {
+                    group: result if own.kind is Kind.FAILED else own for group, own in results.items()
+                }
+            return results or {engine.group: result}
+
+        parts = await asyncio.gather(*map(send, engines))
+        return {group: result for part in parts for group, result in part.items()}
 
     async def outcome(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> Outcome[R]:
         """Run a command or query, and return `Ok(result)` or the error as a value instead of raising.
@@ -324,7 +353,9 @@ class Calls:
         if not isinstance(machine, str):
             return Proxy(self, machine)
         view = copy(self)
-        view._name = machine
+        view._name = view._route_name = machine
+        if isinstance(machine, StableName):
+            view._name = machine.usual
         return view
 
     async def execute(self, body: bytes) -> Result:
@@ -343,7 +374,7 @@ class Calls:
         level = self._query_level() if method.is_query else COMMAND
         routes, expires_at = self._routes(), None
         if isinstance(routes, Router) and self._machine == USER_MACHINE and not self._key:
-            route = partial(routes.engine, self._name, method, body)
+            route = partial(routes.engine, self._route_name, method, body)
             if (engine := route()) and (attempts := routes.blocking_attempts.get(engine)):
                 expires_at = engine.time + self._deadline
                 call = PendingCall(
@@ -366,8 +397,10 @@ class Calls:
     ) -> Engine | list[Engine] | Result:
         """Return the engine for a call, the engines of all shards, or a failed result if no group is found in time."""
         routes, method = self._routes(), method if self._machine == USER_MACHINE else None
-        found = routes.engine(self._name, method, body) or await routes.find(
-            self._name,
+        if self._machine == GROUPS and not self._route_name and isinstance(routes, Router):
+            return routes.first  # group 0 serves the directory even after its state machine was split
+        found = routes.engine(self._route_name, method, body) or await routes.find(
+            self._route_name,
             method,
             body,
             expires_at - _now(),
@@ -416,7 +449,7 @@ class Calls:
         """Route a batch of encoded calls and return their results. Route the misrouted calls again."""
         expires_at = expires_at or _now() + self._deadline
         found = await self._find_engines(method, bodies[0], expires_at)
-        if isinstance(found, list) or self._routes().is_sharded(self._name, method):
+        if isinstance(found, list) or self._routes().is_sharded(self._route_name, method):
             results = await self._run_in_shards(bodies, level, method, expires_at)
         elif isinstance(found, Result):
             return [found] * len(bodies)
@@ -440,7 +473,7 @@ class Calls:
         results, batches, routes = [MISROUTED] * len(bodies), dict[Engine, list[int]](), self._routes()
         merged: list[int] = []
         for position, body in enumerate(bodies):
-            found = routes.engine(self._name, method, body) or await self._find_engines(
+            found = routes.engine(self._route_name, method, body) or await self._find_engines(
                 method, body, expires_at
             )
             if isinstance(found, Engine):

@@ -13,6 +13,7 @@ from raftlog.client.engine import Engine, EngineOptions, OrderedEngine
 from raftlog.client.methods import Calls
 from raftlog.client.router import Router, Routes, Target
 from raftlog.core.ids import GroupId
+from raftlog.core.split import replacing_split
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
@@ -150,7 +151,7 @@ class _PipelineRoute:
         if group is not None or not fits_any_shard(method, body):
             return group
         own = None if self._sharded is None else self._sharded[1]
-        return own if own in target.groups else target.group
+        return own if own in target.serving_groups else target.serving_groups[0]
 
     def _group(self, calls: Iterable[tuple[tuple[str, Call | None], bytes]]) -> GroupId | str:
         """Return the single group that serves all these calls, or an error message if there is no such group."""
@@ -158,7 +159,7 @@ class _PipelineRoute:
         for (name, method), body in calls:
             try:
                 target = self._router().target_of(name, method.owner if method else "")
-                if target.shards and self._sharded is None:
+                if target.is_sharded and self._sharded is None:
                     self._sharded = target, None  # a first command without a shard stops the pipeline too
                 if (group := self._group_for(target, method, body)) is None:
                     return target.no_key_reason
@@ -166,17 +167,18 @@ class _PipelineRoute:
                 return str(error)
             groups.add(group)
             if len(groups) > 1:
-                logs = "shards" if target.shards else "state machines"
+                logs = "shards" if target.is_sharded else "state machines"
                 return f"there is no order between {logs}: make a pipeline for each"
-            if target.shards:
+            if target.is_sharded:
                 self._sharded = target, group
         return groups.pop()
 
     def _on_directory(self, encoded: bytes) -> None:
         assert self._running is not None, "only a running engine receives a directory"
         self._router().first.bind_to(self._running[0].cluster_id)  # group ids are per cluster
-        self._router().update_directory(encoded)
-        self._running[0].redirect(self._group(self._targets.items()))
+        splits = self._router().update_directory(encoded).splits
+        is_split = replacing_split(splits, self._running[0].group) is not None
+        self._running[0].redirect(self._group(self._targets.items()), is_split=is_split)
 
     async def close(self) -> None:
         self._closed = True

@@ -17,14 +17,17 @@ import msgspec
 from raftlog.client.address_picker import AddressPicker, KnownNodes, ReplicaPicker
 from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.engine.blocking_attempts import BlockingAttempts
+from raftlog.client.engine.pending_calls import PendingCall
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.core.split import Split, public_name, replacing_split
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, ShardedMachine
 from raftlog.machine.event import Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
+from raftlog.machine.split_routing import WAS_SPLIT, original_group, serving_group, serving_groups
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, Routing, decode_node_frame
@@ -49,6 +52,8 @@ class Target(NamedTuple):
     shards: int = 0
     name: str = ""
     """The name of a sharded state machine."""
+    splits: tuple[Split, ...] = ()
+    """The cluster's splits, if children have replaced any of the `groups`."""
 
     @classmethod
     def of(cls, groups: Sequence[ServedMachine]) -> "Target":
@@ -58,18 +63,30 @@ class Target(NamedTuple):
     def groups(self) -> list[GroupId]:
         return [GroupId(self.group + shard) for shard in range(self.shards or 1)]
 
+    @property
+    def serving_groups(self) -> list[GroupId]:
+        """The groups that have the target's keys now."""
+        return serving_groups(self.splits, *self.groups)
+
+    @property
+    def is_sharded(self) -> bool:
+        return bool(self.shards or self.splits)
+
     def group_for(self, method: Call | None, body: bytes) -> GroupId | None:
         """Return the group of a call, or None if the call needs a shard key and has none. Raises NotShardable."""
         if not self.shards:
-            return self.group
+            return serving_group(self.splits, self.group, method, body)
         shard = None if method is None else shard_of(method, body, self.shards)
+        if shard is not None and self.splits:
+            return serving_group(self.splits, GroupId(self.group + shard), method, body)
         return None if shard is None else GroupId(self.group + shard)
 
     @property
     def no_key_reason(self) -> str:
+        name = self.name or next(split.name for split in self.splits if split.seal_of(self.group))
         return (
-            f"{self.name} is sharded, and this call has no shard key: use call_all_shards, "
-            f"or name one shard, as in client.machine('{self.name}.0')"
+            f"{name} is sharded, and this call has no shard key: use call_all_shards, "
+            f"or name one shard, as in client.machine('{name}.0')"
         )
 
 
@@ -121,14 +138,14 @@ class Router:
         self._sharded: dict[tuple[str, str], Target] = {}
         """The routes to sharded state machines. Like `_routes`, keyed by name and class, and read by any thread."""
         self._recheck_at = 0.0
-        self._blocking_shards = 0
+        self._blocking_shards: set[Engine] = set()
         self._lookup: asyncio.Future[None] | None = None
         """Completes with the lookup that is fetching the directory, if there is one."""
         self.nodes = KnownNodes(asyncio.get_running_loop().time, options.limits.avoid)
         self._blocking_dialer = dialer if isinstance(dialer, BlockingDialer) else None
         self.blocking_attempts: dict[Engine, BlockingAttempts] = {}
         """The blocking links of each engine. Empty if the dialer has no blocking links."""
-        self._closed = False
+        self._closed = self._stopped = False
         self.directory: MachineDirectory | None = None
         self.first = self._start(options, dialer, random)
         """The engine of group 0, or of the group that the client was configured with."""
@@ -167,7 +184,7 @@ class Router:
         target = self._sharded.get(route) or await self.find_target(lambda: self.target_of(*route), timeout)
         if isinstance(target, Result):
             return target
-        if not target.shards:
+        if not target.is_sharded:
             engine = self._routes[route] = self._engine_of(target.group)
             return engine
         self._sharded[route] = target
@@ -178,12 +195,10 @@ class Router:
         if group is not None:
             return self._engine_of(group)
         if not all_shards and fits_any_shard(method, body):
-            return self._engine_of(target.group)
-        return (
-            list(map(self._engine_of, target.groups))
-            if all_shards
-            else refusal(Kind.FAILED, target.no_key_reason)
-        )
+            return self._engine_of(target.serving_groups[0])
+        if all_shards:
+            return list(map(self._engine_of, target.serving_groups))
+        return refusal(Kind.FAILED, target.no_key_reason) if target.name else WAS_SPLIT
 
     def is_sharded(self, name: str, method: Call) -> bool:
         return (name, method.owner) in self._sharded
@@ -269,22 +284,31 @@ class Router:
     def _engine_of(self, group: GroupId) -> Engine:
         if self._closed:
             return self.first  # a closed engine fails every call
+        return self._running_engine(group)
+
+    def _running_engine(self, group: GroupId) -> Engine:
         if group not in self._engines:
             options = replace(self.options, group=group, routing=Routing.BY_DIRECTORY)
             self._start(options, self._links.dialer_of(group), Random(self._random.getrandbits(64)))
         return self._engines[group][0]
 
-    def started_engine(self, name: str) -> Engine | None:
-        """Return the engine of the named state machine, by default the first, or None if it has not started."""
+    def started_engine(self, name: str, method: Call | None = None, body: bytes = b"") -> Engine | None:
+        """Return the engine of the named state machine, by default the first, or None if it has not started.
+
+        Raises ShardedMachine if there are shards, unless `method` and `body` are a call with a key.
+        """
         try:
             target = self.target_of(name, "")
         except NoSuchMachine:
             return None
-        if target.shards:
+        if (group := target.group_for(method, body)) is None:
+            name = public_name(name) or next(
+                split.name for split in target.splits if split.seal_of(target.group)
+            )
             raise ShardedMachine(
                 f"each shard of {name} has its own log: name one, as in client.machine('{name}.0')"
             )
-        started = self._engines.get(target.group)
+        started = self._engines.get(group)
         return None if started is None else started[0]
 
     def target_of(self, name: str, owner: str) -> Target:
@@ -293,12 +317,19 @@ class Router:
         Raises:
             NoSuchMachine: the directory is unknown, or has no matching state machine.
         """
+        target, splits = self._listed_target(name, owner), self._splits
+        if not splits or (not name and self._default_engine is not None):
+            return target
+        # Parents are replaced in the order of their shards.
+        return target._replace(splits=splits) if replacing_split(splits, target.group) else target
+
+    def _listed_target(self, name: str, owner: str) -> Target:
         if not name and (self._default_engine is not None or not owner):
             return Target(self._options.group)
         if self.directory is None:
             raise NoSuchMachine("no node has sent the cluster's list of state machines yet")
         if name != without_shard(name):
-            return Target(self.directory.named(name).group)
+            return Target(self.directory.group_of_shard(name))
         return Target.of(self.directory.groups_named(name) if name else self.directory.groups_of_class(owner))
 
     @property
@@ -334,16 +365,46 @@ class Router:
             self._default_engine = None
             self.first.route_by_directory(self._is_first)
             self.first.use_dialer(self._links.dialer_of(META_GROUP))
+        for group, (engine, _) in list(self._engines.items()):
+            split = replacing_split(directory.splits, group)
+            if split and (seal := split.seal_of(group)) and engine.routing and not engine.is_split:
+                self._release_blocking_links(engine)
+                engine.on_split(self, seal.index)
         # Notify the engines whose state machine has been removed.
         for group, (engine, _) in self._engines.items():
             if cached is not None and cached.of_group(group) and not directory.of_group(group):
                 engine.on_group_removed()
         return directory
 
-    def _is_first(self, owner: str) -> bool:
-        """Return whether the methods of the class `owner` are routed to group 0."""
+    @property
+    def _splits(self) -> tuple[Split, ...]:
+        return () if self.directory is None else self.directory.splits
+
+    def successors(self, group: GroupId) -> list[Engine]:
+        """Return the engines of the groups that have a split group's keys. There are none after their removal."""
+        if (directory := self.directory) is None or self._stopped:
+            return []
+        return list(
+            map(self._running_engine, filter(directory.of_group, serving_groups(self._splits, group)))
+        )
+
+    def successor_for(self, group: GroupId, call: PendingCall) -> Engine | None:
+        """Return the engine that now runs a split group's call, or None if the call belongs to no single shard."""
         try:
-            return self.target_of("", owner).group == META_GROUP
+            child = serving_group(self._splits, group, call.method, call.body)
+        except NotShardable:
+            return None
+        return None if child is None else self._engine_of(child)
+
+    def _release_blocking_links(self, engine: Engine) -> None:
+        if (attempts := self.blocking_attempts.pop(engine, None)) is not None:
+            attempts.close_idle_links()
+        self._blocking_shards.discard(engine)
+
+    def _is_first(self, owner: str) -> bool:
+        """Return whether the methods of the class `owner` are routed to group 0 or its descendants."""
+        try:
+            return original_group(self._splits, self.target_of("", owner).group) == META_GROUP
         except NoSuchMachine:
             return False
 
@@ -377,9 +438,10 @@ class Router:
         engine = self.new_engine(Engine, options, dialer, random, self.update_directory)
         self._engines[options.group] = engine, self.tasks.create_task(engine.run(), name="raftlog client")
         is_shard = bool((served := self.placed(options.group)) and served.shards)
-        self._blocking_shards += is_shard
+        if is_shard:
+            self._blocking_shards.add(engine)
         if self._blocking_dialer is not None and (
-            not is_shard or self._blocking_shards <= _MAX_BLOCKING_SHARDS
+            not is_shard or len(self._blocking_shards) <= _MAX_BLOCKING_SHARDS
         ):
             self.blocking_attempts[engine] = BlockingAttempts(
                 engine, self._blocking_dialer, engine.limits, self.tasks
@@ -389,15 +451,19 @@ class Router:
     async def close(self) -> None:
         """Resolve all pending calls, close the sessions and stop the engines."""
         self._closed = True
-        running = dict(self._engines.values())
+        finishing: set[Engine] = set()
         try:
-            for session_closed in [engine.start_closing() for engine in running]:
-                if session_closed is not None:
-                    await session_closed
-            running = {engine: runner for engine, runner in running.items() if not engine.finish()}
+            # Closing a session may reveal a split, and so start the engines of the children.
+            while running := [engine for engine, _ in self._engines.values() if not engine.is_closed]:
+                for session_closed in [engine.start_closing() for engine in running]:
+                    if session_closed is not None:
+                        await session_closed
+            finishing = {engine for engine, _ in self._engines.values() if engine.finish()}
         finally:
-            for runner in running.values():
-                runner.cancel()
+            self._stopped = True
+            for engine, runner in self._engines.values():
+                if engine not in finishing:
+                    runner.cancel()
 
 
 class SharedLinks:

@@ -9,10 +9,11 @@ from operator import attrgetter
 
 import msgspec
 
-from raftlog.core.group_list import without_shard
+from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId
-from raftlog.core.split import Split
+from raftlog.core.split import Split, is_layout_name, layout_name, public_name
 from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
+from raftlog.machine.split_routing import original_group
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
 
@@ -23,6 +24,21 @@ class NoSuchMachine(Portable, LookupError):
 
 class ShardedMachine(NoSuchMachine):
     """A request needs a single group, and names a state machine that has shards."""
+
+
+class StableName(str):
+    """A name such as `carts~4.1`, which stands for the keys of shard 1 of 4 before and after any split."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, machine_name: str, shard: int, shards: int) -> "StableName":
+        return cls(shard_name(layout_name(public_name(machine_name), shards), shard))
+
+    @property
+    def usual(self) -> str:
+        """The shard's name until the shard is split, such as `carts.1`."""
+        return shard_name(public_name(self), int(self.partition(".")[2]))
 
 
 class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,6 +93,29 @@ class MachineDirectory(msgspec.Struct, frozen=True):
     Group 0 always stays in `machines`. After its split it has a layout name there, and no class and no events.
     """
 
+    @property
+    def by_age(self) -> list[ServedMachine]:
+        """The only group or shard 0 of each state machine, the oldest state machine first. A split keeps the order."""
+        firsts = [machine for machine in self.machines if not machine.shard]
+        if not self.splits:
+            return firsts
+        visible = (machine for machine in firsts if not is_layout_name(machine.name))
+        return sorted(visible, key=lambda machine: original_group(self.splits, machine.group))
+
+    def group_of_shard(self, name: str) -> GroupId:
+        """Return the group for a shard's name or `StableName`, even a removed parent. Raises NoSuchMachine."""
+        if is_layout_name(name):
+            layout, _, number = name.partition(".")
+            present = self.groups_named(public_name(name))[0]
+            layouts = {present.group: present.shards}
+            for split in reversed(self.splits):
+                if split.first_child in layouts:
+                    layouts[split.first_parent] = split.old_shards
+            for first, shards in layouts.items():
+                if layout == layout_name(present.machine_name, shards) and number in map(str, range(shards)):
+                    return GroupId(first + int(number))
+        return self.named(name).group
+
     def named(self, name: str) -> ServedMachine:
         """Return the group with this name, ignoring case. Raises NoSuchMachine, also for a sharded state machine."""
         groups = self.groups_named(name)
@@ -119,7 +158,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
 
         Raises NoSuchMachine if no state machine does, or if several do.
         """
-        candidates = [machine for machine in self.machines if name in machine.classes and not machine.shard]
+        candidates = [machine for machine in self.by_age if name in machine.classes]
         routable = [machine for machine in candidates if not machine.by_name_only]
         exact = [machine for machine in routable if machine.classes[0] == name]
         # Prefer an exact class to a subclass. But a state machine with a custom name must not take calls away from
@@ -173,7 +212,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
 
     @property
     def _listing(self) -> str:
-        return ", ".join(dict.fromkeys(map(str, self.machines)))
+        return ", ".join(map(str, self.by_age))
 
 
 def _unsharded(groups: list[ServedMachine]) -> ServedMachine:

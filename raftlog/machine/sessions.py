@@ -16,7 +16,7 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Index, Micros
-from raftlog.core.versions import KNOWS_CALLERS
+from raftlog.core.versions import KNOWS_CALLERS, SPLITS_SHARDS
 from raftlog.machine.idempotency import IdempotencyKeys, is_chunk_of_keys
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
@@ -161,6 +161,8 @@ class Sessions(Machine):
 
     def apply_command(self, command: Command, context: Context) -> Result:
         """Apply a command of the table itself on behalf of the command's sender."""
+        if command.client_id and command.body == PROBE and context.level >= SPLITS_SHARDS:
+            return NOT_RUN
         self._running = command if context.level >= KNOWS_CALLERS else None
         return self.apply(command.body, context)
 
@@ -432,6 +434,12 @@ class Sessions(Machine):
             session.top = session.answers.highest()
             self._add(session)
             self._bytes += session.answers.size
+
+
+PROBE = Sessions.renew.call.encode(0)
+"""Sent with another command's sequence number, this call gets that command's stored result, or else `NOT_RUN`."""
+NOT_RUN = Result(Kind.OK, b"\xc1")
+"""No method has this result, because MessagePack never uses the byte."""
 
 
 class _Row(msgspec.Struct, frozen=True, array_like=True, gc=False):

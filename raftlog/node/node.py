@@ -289,9 +289,7 @@ class Node:
         # The node-wide components, which need the replica of group 0 to exist.
         self._heartbeats = HeartbeatCoalescer(self, self._replicas, self.settings)
         self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, self.events, clock)
-        self._split_follower = SplitFollower(
-            self, self.machines, self._replicas, free_bytes, self._announce
-        )
+        self._split_follower = SplitFollower(self, self.machines, self._replicas, free_bytes, self._announce)
         self.placer = Placer(
             self,
             self.machines,
@@ -546,6 +544,15 @@ class Node:
             return wrong
         replica = self._replicas.get(group)
         return None if replica is None else replica.applier.checks.explain_rejection(command)
+
+    def is_sealed(self, group: GroupId) -> bool:
+        """Return whether this node has a replica of the group, and the replica rejects calls because of a split."""
+        return group in self._replicas and self._is_sealed(self._replicas[group])
+
+    def up_to_seal(self, group: GroupId, index: Index) -> Index:
+        """Limit an index for a client to the group's seal. A read in a child would wait in vain for a later index."""
+        seal = self._replicas[group].applier.seal if group in self._replicas else None
+        return index if seal is None else min(index, seal.at.index)
 
     def _is_sealed(self, replica: Replica) -> bool:
         """Return whether a split has frozen a replica's state, or has given its keys to other groups."""

@@ -195,6 +195,10 @@ class BlockingAttempts:
             link.shut_down()
             await stream.close()
 
+    def close_idle_links(self) -> None:
+        for pooled in self._idle.copy():
+            pooled.closing.set()
+
     def _close_links(self) -> None:
         for closing in self._owners.values():
             closing.set()

@@ -8,7 +8,9 @@ sends it back to the queues, usually through the `RetryQueue`. `ExpiryTimer` fin
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from random import Random
+from typing import Protocol
 
 import msgspec
 
@@ -29,12 +31,13 @@ from raftlog.client.engine.retries import RetryQueue, retryable_refusal
 from raftlog.client.engine.session import SessionKeeper
 from raftlog.client.options import EngineOptions
 from raftlog.core.entry import KeyId
-from raftlog.core.ids import META_GROUP, ClusterId, Index
+from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.state_machine import SESSIONS
+from raftlog.machine.sessions import NOT_RUN, PROBE
+from raftlog.machine.state_machine import GROUPS, SESSIONS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -57,6 +60,14 @@ _running_loop = asyncio._get_running_loop
 EXECUTED = (Kind.OK, Kind.ERROR)
 _INITIAL_BACKOFF = 0.02
 _MAX_BACKOFF = 0.25
+
+
+class Successors(Protocol):
+    """Finds the engines of the groups that have taken over a split group's keys."""
+
+    def successors(self, group: GroupId) -> "list[Engine]": ...
+
+    def successor_for(self, group: GroupId, call: PendingCall) -> "Engine | None": ...
 
 
 class Engine:
@@ -119,6 +130,11 @@ class Engine:
 
         They are never resent.
         """
+
+        self._successors: Successors | None = None
+        """Set once the group is known to be split. The engine then sends only queries for the directory."""
+        self._handed_over: dict[PendingCall, tuple[Engine, PendingCall]] = {}
+        """The commands that may have run before a split, each with the engine and the call that get its result."""
 
         self._serves_class: Callable[[str], bool] = lambda owner: True
         self.on_disconnect: Callable[[], None] = lambda: None
@@ -254,6 +270,9 @@ class Engine:
         A sent call may still take effect, and an unsent call is never sent.
         """
         for call in work.calls if isinstance(work, CallBatch) else (work,):
+            if call in self._handed_over:
+                successor, copy = self._handed_over[call]
+                successor.abandon(copy)
             if call.state is not CallState.DONE:
                 self._cancel_at_node(call)
                 self._cancel_call(call)
@@ -275,6 +294,8 @@ class Engine:
             self._queues.plain.append(call)
         if call.deadline < self._expiry.due:
             self._expiry.watch(call.deadline)
+        if self._successors is not None:
+            self._hand_over()
         self._wake()
 
     # Attempts that blocking callers make in their own threads (see `blocking_attempts`).
@@ -341,6 +362,7 @@ class Engine:
         else:
             self._handle_failure(call, result)
             self._resolve_misrouted()
+            self._hand_over()
         self._wake()
         final: Result = await answer
         return final
@@ -506,6 +528,8 @@ class Engine:
                 self._handle_failure(call, result)
         if self._misrouted:
             self._resolve_misrouted()
+        if self._successors is not None:
+            self._hand_over()
         if executed:
             self._connection.record_success()
 
@@ -558,6 +582,10 @@ class Engine:
         self._retry_later(call, 0.0)
 
     # Other groups.
+
+    @property
+    def group(self) -> GroupId:
+        return self._frames.group
 
     @property
     def cluster_id(self) -> ClusterId:
@@ -617,13 +645,77 @@ class Engine:
 
         Commands that may already have been applied, and commands that maintain the session, must stay in this group.
         """
-        group_removed = self._frames.group != META_GROUP
+        group_removed = self._frames.group != META_GROUP and not self.is_split
         if group_removed and call.uncertain:
             self._resolve(call, pending_calls.MACHINE_REMOVED)
         elif not group_removed and (call.uncertain or (call.machine == SESSIONS and self._sessions.current)):
             self._retry(call, Refusal("the cluster has several state machines now"))
         else:
             self._resolve(call, MISROUTED)
+
+    # Splits.
+
+    @property
+    def is_split(self) -> bool:
+        return self._successors is not None
+
+    def on_split(self, successors: Successors, seal: Index) -> None:
+        """Pass the session and the calls to the groups that continue this group's log after the index `seal`."""
+        self._successors = successors
+        children = successors.successors(self.group) if self._sessions.has_opened else []
+        self._sessions.fork_into([child._sessions for child in children])
+        for child in children:
+            child._applied.raise_to(min(self.applied, seal))
+            child._reflected.raise_to(min(self.reflected, seal))
+        for call in list(self._in_flight.calls.values()):
+            if call.state is CallState.SENT and call.level is not COMMAND and call.machine != GROUPS:
+                self._cancel_at_node(call)
+                self._resolve(call, MISROUTED)
+        self._hand_over()
+
+    def _hand_over(self) -> None:
+        """Remove the waiting calls from a split group. Commands in flight wait for the node's result."""
+        if self._successors is None:
+            return
+        self._sessions.renewal.stop()
+        for call in [*self._queues.commands, *self._retry_queue, *self._queues.plain]:
+            if call.state not in (_QUEUED, CallState.DELAYED) or call.machine == GROUPS:
+                continue
+            if call.uncertain and not self._sessions.follows_fork(call):
+                self._resend_to_successor(self._successors, call)
+            else:
+                self._resolve(call, MISROUTED)
+        self._wake_successors()
+
+    def _resend_to_successor(self, successors: Successors, call: PendingCall) -> None:
+        """Get the result of a command that may have run here from a child, which has a copy of the stored results."""
+        copy = msgspec.structs.replace(call, state=_QUEUED, answer=None, bulk=None)
+        if (successor := successors.successor_for(self.group, call)) is None:
+            if call.client_id >= FIRST_KEY_ID or not (children := successors.successors(self.group)):
+                self._resolve(call, pending_calls.SPLIT_MEANWHILE)
+                return
+            # No single child may run the command, but every child knows whether the command has run.
+            successor, copy.method = children[0], None
+            copy.machine, copy.version, copy.body, copy.size = SESSIONS, 1, PROBE, len(PROBE)
+        # The call keeps its sequence number here, which holds back `answered_below` in all children.
+        was_queued, call.state = call.state is _QUEUED, CallState.SENT
+        if was_queued:
+            self._queues.count_finished()
+        copy.on_result = partial(self._on_successor_result, call)
+        self._handed_over[call] = successor, copy
+        successor._enqueue(copy)
+
+    def _on_successor_result(self, call: PendingCall, result: Result) -> None:
+        del self._handed_over[call]
+        if call.state is not CallState.DONE:
+            self._resolve(call, MISROUTED if result == NOT_RUN else result)
+        self._wake_successors()
+
+    def _wake_successors(self) -> None:
+        """Wake the engines whose commands may wait for a released sequence number, because of `ClientLimits.spread`."""
+        if self._successors is not None and self._sessions.current is not None:
+            for successor in self._successors.successors(self.group):
+                successor._wake()
 
     # Retries.
 
@@ -686,6 +778,7 @@ class Engine:
             to_resend.append(call)
         self._queues.queue_first(to_resend)
         self._resolve_misrouted()
+        self._hand_over()
 
     # Closing.
 
@@ -715,7 +808,8 @@ class Engine:
             if call.state is not CallState.DONE:
                 self._resolve(call, pending_calls.client_closed(call))
         close_call = self._sessions.close(self.time + timeout)
-        if close_call is None or not self._connection.connected:
+        # An engine that has a session and has never had a link has just inherited the session.
+        if close_call is None or self.is_split or (self.address and not self._connection.connected):
             return None
         close_call.answer = self._loop.create_future()
         self._expiry.watch(close_call.deadline)

@@ -27,6 +27,9 @@ _NEVER_SENT = 1 << 64
 """A sort key that is larger than every sequence number."""
 _KEEPS_ORDER = (Kind.OK, Kind.ERROR, Kind.FAULT, Kind.BAD_COMMAND)
 """The result kinds after which the session table accepts the next sequence number."""
+_SPLIT = (
+    "the pipeline has stopped, because its group was split into shards; open a new pipeline for each shard"
+)
 
 
 class OrderedEngine(Engine):
@@ -111,14 +114,18 @@ class OrderedEngine(Engine):
             self._broken_reason is None or not self._queues.in_session(call)
         )
 
-    def redirect(self, group: GroupId | str) -> None:
+    def redirect(self, group: GroupId | str, *, is_split: bool = False) -> None:
         """Send the commands to `group`, now that the cluster is known to have several state machines.
 
         The pipeline breaks if `group` is an error message, or if its session is already open in a different group.
+        `is_split` says that the pipeline's present group was split.
         """
         self._frames.routing = Routing.BY_DIRECTORY
         if not isinstance(group, str) and self._sessions.current is None and self._frames.group == META_GROUP:
             self._frames.group = group
+        elif is_split:
+            self._sessions.renewal.stop()
+            self._break(_SPLIT)
         elif group != self._frames.group:
             reason = (
                 group
@@ -154,7 +161,7 @@ class OrderedEngine(Engine):
         self._resolve(call, result)
 
     def _retry(self, call: PendingCall, reason: Refusal) -> None:
-        if not self._queues.in_session(call):
+        if not self._queues.in_session(call) and self._broken_reason != _SPLIT:
             super()._retry(call, reason)
         elif self._broken_reason is not None:
             self._resolve(call, self._broken_result(call))

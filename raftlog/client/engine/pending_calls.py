@@ -120,6 +120,10 @@ CANCELLED = refusal(Kind.UNKNOWN, "its caller was cancelled")
 MACHINE_REMOVED = refusal(
     Kind.UNKNOWN, "its state machine was removed from the cluster before the response arrived"
 )
+SPLIT_MEANWHILE = refusal(
+    Kind.UNKNOWN,
+    f"its group was split before the response arrived, and it fits no single shard: {MAY_HAVE_HAPPENED}",
+)
 SENT_TO_FIRST = refusal(
     Kind.UNKNOWN,
     f"it went to the first state machine before others were known, and got no response: {MAY_HAVE_HAPPENED}",

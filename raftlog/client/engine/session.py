@@ -53,6 +53,7 @@ class SessionKeeper:
         self.current: ClientSession | None = None
         self.opening: PendingCall | None = None
         """The pending command that opens a session, if any."""
+        self._closed: ClientSession | None = None
         self.renewal = RenewalTimer(loop, ttl, self._renew)
 
     def open(self) -> None:
@@ -61,6 +62,25 @@ class SessionKeeper:
         self.opening = call = _command(encode_call(Sessions.open, self._ordered, ttl), 0.0)
         call.on_result = self._on_opened
         self._queues.plain.appendleft(call)
+
+    @property
+    def has_opened(self) -> bool:
+        """Whether the nodes may still have a session of this engine."""
+        return (self.current or self._closed) is not None
+
+    def follows_fork(self, call: PendingCall) -> bool:
+        """Return whether a command got its number after the fork, so that a child may use that number too."""
+        session = self.current
+        return session is not None and call.client_id == session.id and 0 < session.forked_at < call.sequence
+
+    def fork_into(self, children: Sequence["SessionKeeper"]) -> None:
+        """Continue the session in the children of a split, whose session tables are copies of this group's."""
+        if (session := self.current or self._closed) is None:
+            return
+        for child, fork in zip(children, session.fork(len(children)), strict=True):
+            child.current = fork
+            child.renewal.start()
+            child._renew()  # the session may have been idle for half its TTL
 
     def release_sequences(self, calls: Sequence[PendingCall]) -> None:
         """Release the sequence numbers of resolved calls.
@@ -89,6 +109,9 @@ class SessionKeeper:
         """Stop using the session. Return the command that closes it on the nodes, or None if there is no session."""
         self.renewal.stop()
         session, self.current = self.current, None
+        self._closed = (
+            session  # the response may reveal a split, whose children must close the session instead
+        )
         return None if session is None else _command(encode_call(Sessions.close, session.id), deadline)
 
     def _on_opened(self, result: Result) -> None:
@@ -124,7 +147,7 @@ class ClientSession:
     Invariant: every number below `answered_below` is answered or abandoned, and is never sent again.
     """
 
-    __slots__ = ("_numbers", "_unanswered", "id", "next_number")
+    __slots__ = ("_inherited", "_numbers", "_unanswered", "forked_at", "id", "next_number")
 
     def __init__(self, client_id: int) -> None:
         self.id = client_id
@@ -133,12 +156,27 @@ class ClientSession:
         """A lower bound of the next sequence number, which is exact unless threads race."""
         self._unanswered: dict[PendingCall, int] = {}
         """A lower bound of the sequence number of each unanswered command."""
+        self._inherited: tuple[dict[PendingCall, int], ...] = ()
+        """The `_unanswered` of the sessions that this session was forked from. A child must keep their results."""
+        self.forked_at = 0
+        """The first number of the forks. A command that a racing thread numbers later cannot precede the seal."""
+
+    def fork(self, children: int) -> list["ClientSession"]:
+        """Return a session for each child of a split, with the same id, and numbers that no command has used."""
+        self.forked_at = next(self._numbers)
+        forks = [ClientSession(self.id) for _ in range(children)]
+        for fork in forks:
+            fork._numbers, fork.next_number = count(self.forked_at), self.forked_at
+            fork._inherited = (*self._inherited, self._unanswered)
+        return forks
 
     @property
     def answered_below(self) -> int:
         """The oldest unanswered sequence number, or the next number if all commands are answered."""
         # Read this first: every command with a lower number has been registered by then.
         next_number = self.next_number
+        for unanswered in self._inherited:
+            next_number = min([next_number, *unanswered.copy().values()])
         return min([next_number, *self._unanswered.copy().values()])
 
     def assign_number(self, call: PendingCall) -> None:

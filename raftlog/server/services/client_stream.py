@@ -18,6 +18,7 @@ import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.split import replacing_split
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
@@ -28,6 +29,7 @@ from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
 from raftlog.server.services.routing import is_placed, name_of
+from raftlog.server.services.sealed_calls import sealed_rejections
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -242,6 +244,10 @@ class ClientStream:
         results: Sequence[Result],
         read_position: Position | None = None,
     ) -> None:
+        splits = self._node.machines.listed.splits
+        if splits and received.routing and replacing_split(splits, received.group):
+            if any(result.kind is not Kind.OK for result in results):
+                self._checks.misrouted.add(received.group)
         if not self._presence.has_ended:
             self._answers.append((received, first, results, read_position))
             self._has_work.set()
@@ -315,6 +321,14 @@ class ClientStream:
         if read_position != current_position:
             status = msgspec.structs.replace(
                 status, applied=read_position.index - 1, begun=read_position.ordinal
+            )
+        if (
+            self._node.machines.listed.splits
+            and (seal := self._node.up_to_seal(group, status.reflected)) < status.reflected
+        ):
+            begun = status.begun if status.applied < seal else 0
+            status = msgspec.structs.replace(
+                status, applied=min(status.applied, seal), begun=begun, reflected=seal
             )
         self._pings.pop(group, None)
         answered_frames: list[ReceivedFrame] = []
@@ -491,8 +505,12 @@ class CallChecks:
     def call_refusals(
         self, received: ReceivedFrame, role: AccessRole, calls: Sequence[Command | Query]
     ) -> dict[int, Result]:
-        """Return error results for the calls that are too large or that the client's current roles do not allow."""
-        return self._dispatcher.rejections(received.group, role, calls, self._permit, received.size)
+        """Return error results for the calls that are too large, are not allowed, or cannot follow a split."""
+        refused = self._dispatcher.rejections(received.group, role, calls, self._permit, received.size)
+        if self._node.machines.listed.splits and self._node.is_sealed(received.group):
+            admitted = {position: call for position, call in enumerate(calls) if position not in refused}
+            refused |= sealed_rejections(self._node, received.group, received.routing, admitted)
+        return refused
 
 
 class OnResults(Protocol):

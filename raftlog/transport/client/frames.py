@@ -45,8 +45,10 @@ class Routing(IntEnum):
     """The application named the group, or the client's release predates multiple groups."""
     ASSUMED = 1
     """The client assumes that the cluster has a single state machine."""
-    BY_DIRECTORY = 2
-    """The client looked the group up in the cluster's directory of state machines."""
+    IGNORING_SPLITS = 2
+    """The client looked the group up in the directory, and its release predates splits."""
+    BY_DIRECTORY = 3
+    """The client looked the group up in the cluster's directory of state machines, and follows splits."""
 
 
 class Query(msgspec.Struct, frozen=True, array_like=True):
@@ -114,7 +116,7 @@ class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
     held_up_by: str = ""
     """The reason why outstanding calls are delayed, if they have been waiting for long."""
     machines: bytes = b""
-    """The encoded `MachineDirectory`. Sent only in or before a frame that has `MISROUTED` results."""
+    """The encoded `MachineDirectory`. Sent only with or before `MISROUTED` results, or rejections by a split group."""
 
 
 _client_frames = StructCodec(ClientFrame, pb.ClientFrame)

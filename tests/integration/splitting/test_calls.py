@@ -1,0 +1,163 @@
+"""Calls follow a split: none fails, and none runs twice."""
+
+import asyncio
+from contextlib import contextmanager
+from unittest.mock import patch
+
+import pytest
+
+from raftlog import CallFailed, Level, Machine, command, query, shard_of_key
+from raftlog.client.engine import Engine
+from raftlog.machine.result import Kind, refusal
+from raftlog.machine.state_machine import MACHINE
+from tests.support.cluster import client_of, cluster_test
+from tests.support.placement import add_placed, group_leader, group_list, split_machine
+from tests.support.polling import until
+
+pytestmark = pytest.mark.medium
+
+USERS = [f"user{number}" for number in range(12)]
+APART = [next(user for user in USERS if shard_of_key(user, 2) == shard) for shard in range(2)]
+
+
+class Scores(Machine):
+    counts: dict[str, int]
+
+    def __init__(self) -> None:
+        self.counts = {}
+
+    @command(shard_by="user")
+    def add(self, user: str) -> int:
+        self.counts[user] = self.counts.get(user, 0) + 1
+        return self.counts[user]
+
+    @command(shard_by=("first", "second"))
+    def pair(self, first: str, second: str) -> str:
+        return "paired"
+
+    @command
+    def add_to_all(self) -> int:
+        self.counts = {user: count + 1000 for user, count in self.counts.items()}
+        return len(self.counts)
+
+    @query(shard_by="user")
+    def count(self, user: str) -> int:
+        return self.counts.get(user, 0)
+
+    @query(merge=lambda call, results: sum(results))
+    def size(self) -> int:
+        return len(self.counts)
+
+    def keep_keys(self, owns) -> None:
+        self.counts = {user: count for user, count in self.counts.items() if owns(user)}
+
+
+async def for_all(client, method):
+    return {outcome.value for outcome in await client.call_many(method, [(user,) for user in USERS])}
+
+
+def sessions_in(world, groups):
+    return [
+        len(group_leader(world, group).node.replica(group).applier.sessions._sessions) for group in groups
+    ]
+
+
+@contextmanager
+def unknown_outcomes(group):
+    """Make every command that a group answers look as if the leader had changed."""
+    handle, unknown = Engine._handle_results, refusal(Kind.UNKNOWN, "the leader changed")
+
+    def handle_unknown(engine, runs):
+        calls = engine._in_flight.calls if engine.group == group else {}
+        lost = {number for number, call in calls.items() if call.machine == MACHINE and call.sequence}
+        handle(
+            engine,
+            [
+                (first, [unknown if at in lost else one for at, one in enumerate(results, first)])
+                for first, results in runs
+            ],
+        )
+
+    with patch.object(Engine, "_handle_results", handle_unknown):
+        yield
+
+
+@cluster_test(machine=Scores)
+async def test_calls_of_every_kind_run_once_during_two_splits(world):
+    async with client_of(world, "c") as client:
+        await for_all(client, Scores.add)
+        rounds = 0
+        for shards in (2, 4):
+            views = await client.shards(Scores)
+            split = asyncio.create_task(split_machine(world, "scores", shards, keep_parents=1))
+            while not split.done():
+                rounds += 1
+                sizes, size, _ = await asyncio.gather(
+                    client.call_all_shards(Scores.add_to_all),
+                    client.call(Scores.size),
+                    for_all(client, Scores.add),
+                )
+                assert sum(sizes) == size == len(USERS)
+                assert await for_all(client.at(Level.OWN_WRITES), Scores.count) == {1 + 1001 * rounds}
+                await asyncio.sleep(0.1)
+            assert sum([await view.call(Scores.size) for view in views]) == len(USERS)
+        assert sessions_in(world, await split) == [1] * 4
+        with pytest.raises(CallFailed, match="was split into shards"):
+            await views[0].call(Scores.add_to_all)
+        with pytest.raises(CallFailed, match=r"it has: scores \(Scores\)(?!,)"):
+            await client.machine("other").call(Scores.size)
+
+
+@cluster_test(machine=Scores)
+async def test_commands_of_unknown_outcome_get_their_stored_results_from_the_children(world):
+    async with client_of(world, "c", deadline=60) as client:
+        await for_all(client, Scores.add)
+        with unknown_outcomes(0):
+            applied = asyncio.gather(
+                client.call(Scores.add, USERS[0]),
+                client.options(idempotency_key="once").call(Scores.add, USERS[1]),
+                client.call(Scores.pair, *APART),
+                client.call_all_shards(Scores.add_to_all),
+            )
+            await asyncio.sleep(0.5)
+            await split_machine(world, "scores", 2)
+            assert await applied == [2, 2, "paired", [len(USERS)]]
+        assert [await client.call(Scores.count, user) for user in USERS[:3]] == [1002, 1002, 1001]
+
+
+@cluster_test()
+async def test_an_idle_client_follows_two_splits_whose_parents_are_gone(world):
+    (parent,) = await add_placed(world, "scores", Scores)
+    async with client_of(world, "c", session_ttl=3600) as client:
+        async with client_of(world, "closing", session_ttl=3600) as closing:
+            await for_all(client, Scores.add)
+            await for_all(closing, Scores.add)
+            await split_machine(world, "scores", 2, keep_parents=1)
+            groups = await split_machine(world, "scores", 4, keep_parents=1)
+            await until(lambda: len(group_list(world).groups) == 4, 60, interval=0.1)
+            await asyncio.sleep(3)
+        assert sessions_in(world, groups) == [1] * 4
+        with unknown_outcomes(parent):
+            _, spanning, sizes = await asyncio.gather(
+                for_all(client, Scores.add),
+                client.outcome(Scores.pair, *APART),
+                client.call_all_shards(Scores.add_to_all),
+            )
+        assert isinstance(spanning, CallFailed)
+        assert "different shards" in str(spanning)
+        assert (len(sizes), sum(sizes)) == (4, len(USERS))
+        assert await for_all(client, Scores.count) == {1003}
+
+
+@cluster_test(machine=Scores)
+async def test_a_client_that_only_renews_keeps_its_session_and_a_pipeline_stops(world):
+    async with client_of(world, "c", session_ttl=2) as client, client.pipeline() as pipeline:
+        await client.call(Scores.add, "ada")
+        await pipeline.call(Scores.add, "ada")
+        groups = await split_machine(world, "scores", 2)
+        await asyncio.sleep(8)
+        assert sessions_in(world, groups) == [1, 1]
+        with pytest.raises(CallFailed, match="was split into shards; open a new pipeline"):
+            await pipeline.call(Scores.add, "ada")
+        async with client.pipeline() as second:
+            assert await second.call(Scores.add, "ada") == 3
