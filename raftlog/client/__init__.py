@@ -7,6 +7,7 @@
 - `dial_queue`: limits how many subscriptions connect at a time.
 - `router`: finds the Raft group of each call.
 - `engine`: sends one group's calls, with sessions, retries and deadlines.
+- `lineage`: how event positions continue across splits.
 - `address_picker`, `cluster_file`: which node to dial, and the addresses of a local cluster.
 """
 

@@ -25,6 +25,7 @@ from raftlog.client.pipeline import Pipeline
 from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
+from raftlog.core.split import public_name
 from raftlog.machine.calls import call_error
 from raftlog.machine.directory import ServedMachine, StableName
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
@@ -289,10 +290,28 @@ class Client(Calls):
             until=until,
             tasks=router.tasks,
             find_shards=partial(self._emitting_shards, router),
+            find_directory=partial(router.find_directory, timeout=self._deadline),
         )
         subscription.closed = root._is_closing  # a closing client would never close it
         self._subscriptions[next(self._subscription_ids)] = subscription
         return subscription
+
+    def continues(self, earlier: Position, later: Position) -> bool:
+        """Return whether a position that this client has received continues the events of an earlier position.
+
+        A split changes `Position.history` although the events continue. A restore or a replacement breaks them off.
+
+        Example:
+            _, now = await client.call_with_position(Shop.stock)
+            if not client.continues(saved, now):
+                cache.clear()
+        """
+        if earlier.history == later.history:
+            return True
+        lineage = self._root._running_router().lineage_of(later)
+        # A name such as `carts.1` stands for fewer keys after a split.
+        is_whole = self._name == public_name(self._name)
+        return is_whole and lineage is not None and lineage.contains(earlier) and lineage.contains(later)
 
     async def _emitting_shards(
         self, router: Router, kinds: Sequence[str], first: GroupId

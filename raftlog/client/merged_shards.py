@@ -6,7 +6,7 @@ fail over one by one. A node of an earlier release serves one shard per stream.
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import Coroutine, Iterable, Sequence, Set
+from collections.abc import Coroutine, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from random import Random
@@ -17,10 +17,11 @@ import msgspec
 from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.subscription_errors import Compacted, FailedNodes, NodeFailure, SubscriptionRefused
 from raftlog.core.ids import GroupId
-from raftlog.machine.directory import ServedMachine
-from raftlog.machine.event import Position
+from raftlog.machine.directory import MachineDirectory
+from raftlog.machine.event import Position, group_of_history
 from raftlog.transport.backoff import Backoff
 from raftlog.transport.client.frames import (
+    SPLIT,
     EventsFrame,
     ShardEvents,
     SubscribeFrame,
@@ -41,9 +42,18 @@ _NOTICED_AFTER = 3.0
 """Seconds that an outage may have lasted before a shard's node gives the shard up, or is found to be silent."""
 
 
+class ParentEnded(Exception):
+    """All events of a shard that was split have been delivered. Its children continue at `end`."""
+
+    def __init__(self, end: Position) -> None:
+        super().__init__(end)
+        self.end = end
+
+
 @dataclass(slots=True, eq=False)
 class _Shard:
     number: int
+    """The first part of the position that this group fills."""
     group: GroupId
     history: str
     holders: Sequence[str]
@@ -85,7 +95,8 @@ class MergedShards:
         random: Random,
         tasks: asyncio.TaskGroup,
         request: SubscribeFrame,
-        starts: Sequence[tuple[ServedMachine, Position]],
+        start: Position,
+        directory: MachineDirectory,
         *,
         first_node: str,
         follow: bool,
@@ -94,7 +105,7 @@ class MergedShards:
 
         Args:
             request: the cluster and the filter.
-            starts: each shard with its start position, which must have a history.
+            start: the position whose histories name the groups to read.
             first_node: the preferred node, which has just responded.
             follow: whether to use the addresses that nodes report.
         """
@@ -106,13 +117,17 @@ class MergedShards:
         self._first_node = first_node
         self._follows_hints = follow
         self._loop = asyncio.get_running_loop()
-        self._shards = {
-            served.group: _Shard(number, served.group, start.history, served.addresses, start)
-            for number, (served, start) in enumerate(starts)
-        }
+        self._is_sharded = bool(start.shards)
+        self._shards: dict[GroupId, _Shard] = {}
+        self._parts: list[_Shard] = []
+        """The group of each part of the position. A parent appears once for each of its children."""
+        for number, part in enumerate(start.shards or [start]):
+            served = directory.of_group(group := group_of_history(part.history))
+            shard = _Shard(number, group, part.history, served.addresses if served else (), part)
+            self._parts.append(self._shards.setdefault(group, shard))
         # What the subscriber has consumed, and what waits for the subscriber.
-        self._delivered = [start for _, start in starts]
-        self._current = self._shards[starts[0][0].group]
+        self._delivered = list(start.shards or [start])
+        self._current = self._parts[0]
         self._arrived: deque[ShardEvents | tuple[_Shard, Exception]] = deque()
         self._has_news = False
         """Whether a node has served a shard since `receive` last returned, even if only with a keepalive."""
@@ -132,15 +147,23 @@ class MergedShards:
         self._is_running = self._is_probing = self._closed = False
 
     @property
+    def nodes(self) -> frozenset[str]:
+        """The addresses of the nodes, as last reported."""
+        return frozenset(self._nodes)
+
+    @property
     def current_position(self) -> Position:
         """The delivered position of the shard that `receive` has returned last, before the returned events."""
         return self._delivered[self._current.number]
 
     def position_with(self, current: Position) -> Position:
         """Return the position in all shards, given how far the events that `receive` returned last are delivered."""
-        positions = self._delivered.copy()
-        positions[self._current.number] = current
-        return Position.of_shards(positions)
+        return self._position({self._current: current})
+
+    def _position(self, changes: Mapping[_Shard, Position]) -> Position:
+        """Return the delivered position, except in the shards of `changes`."""
+        parts = [changes.get(shard, self._delivered[shard.number]) for shard in self._parts]
+        return Position.of_shards(parts) if self._is_sharded else parts[0]
 
     def record_delivery(self, current: Position) -> None:
         """Record how far the events that `receive` returned last were delivered. Call this before each `receive`."""
@@ -170,6 +193,7 @@ class MergedShards:
 
         Raises:
             Compacted, SubscriptionRefused: no node serves one of the shards.
+            ParentEnded: the position has reached the end of a shard that was split.
         """
         while not self._closed:
             while self._arrived:
@@ -195,11 +219,13 @@ class MergedShards:
     async def _raise(self, shard: _Shard, error: Exception) -> None:
         """Stop all streams, and raise a shard's error as that of the whole subscription, unless that is closed."""
         self._stop()
+        if isinstance(error, ParentEnded):
+            self._delivered[shard.number] = error.end
         if not isinstance(error, Compacted):
             raise error
         first = await self.first_retained({shard: error.first})
         if not self._closed:
-            raise Compacted(Position.of_shards(self._delivered), first)
+            raise Compacted(self._position({}), first)
 
     async def first_retained(self, known: dict[_Shard, Position] | None = None) -> Position:
         """Ask for every available shard's next events, and return the position that skips only deleted events.
@@ -221,9 +247,7 @@ class MergedShards:
         finally:
             self._is_probing = False
             self._stop()
-        return Position.of_shards(
-            [gone.get(shard, self._delivered[shard.number]) for shard in self._shards.values()]
-        )
+        return self._position(gone)
 
     async def close(self) -> None:
         """End all streams. A waiting `receive` returns None."""
@@ -427,7 +451,10 @@ class MergedShards:
                 raise BadFrame(f"the node sent events of group {part.group}, which were not requested")
             if part.refusal and not (part.gone or part.elsewhere):
                 del stream.shards[shard.group]
-                self._give_up(shard, SubscriptionRefused(part.refusal))
+                if part.refusal == SPLIT:
+                    self._give_up(shard, ParentEnded(part.next.in_history(shard.history)))
+                else:
+                    self._give_up(shard, SubscriptionRefused(part.refusal))
             elif part.refusal:
                 self._fail_over(stream, shard, NodeFailure.of_refusal(part, shard.history))
             else:

@@ -209,7 +209,7 @@ class Calls:
             if isinstance(found, list):
                 answers = await self._read_shards(found, query, body, expires_at)
                 result = merge_results(query.call, body, [result for result, _ in answers])
-                position = Position.of_shards([position for _, position in answers])
+                position = self._routes().combine_positions([position for _, position in answers])
             else:
                 result, position = await self._read_with_position(found, query, body, expires_at)
         return decode_result(query, result), position

@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from types import TracebackType
 from typing import Self, TypeAlias
@@ -15,6 +15,7 @@ from raftlog.client.router import Router, Routes, Target
 from raftlog.core.ids import GroupId
 from raftlog.core.split import replacing_split
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.event import Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.shard_key import NotShardable
@@ -132,6 +133,9 @@ class _PipelineRoute:
             return refusal(Kind.FAILED, "the pipeline was closed")
         reason = self._stop_reason or self._group([*self._targets.items(), ((name, method), body)])
         return refusal(Kind.FAILED, str(reason))
+
+    def combine_positions(self, positions: Sequence[Position]) -> Position:
+        return Position.of_shards(positions)
 
     def is_sharded(self, name: str, method: Call) -> bool:
         return self._sharded is not None

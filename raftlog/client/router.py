@@ -18,11 +18,12 @@ from raftlog.client.address_picker import AddressPicker, KnownNodes, ReplicaPick
 from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.engine.blocking_attempts import BlockingAttempts
 from raftlog.client.engine.pending_calls import PendingCall
+from raftlog.client.lineage import Lineage
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import Split, public_name, replacing_split
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, ShardedMachine
-from raftlog.machine.event import Position
+from raftlog.machine.event import Position, group_of_history
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.shard_key import NotShardable
@@ -30,7 +31,13 @@ from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.split_routing import WAS_SPLIT, original_group, serving_group, serving_groups
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, Routing, decode_node_frame
+from raftlog.transport.client.frames import (
+    MISROUTED,
+    POSITION_ONLY,
+    SEALED_POSITION,
+    Routing,
+    decode_node_frame,
+)
 from raftlog.transport.client.link import BlockingDialer, Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.struct_codec import BadFrame
 
@@ -108,6 +115,10 @@ class Routes(Protocol):
 
     def is_sharded(self, name: str, method: Call) -> bool:
         """Return whether calls of a method, which was just routed, may differ in their engines."""
+        ...
+
+    def combine_positions(self, positions: Sequence[Position]) -> Position:
+        """Return the position in all shards, given a position from each engine that `find` has returned."""
         ...
 
 
@@ -229,23 +240,59 @@ class Router:
             )
             if isinstance(target, Result):
                 return target
-            engines = list(map(self._engine_of, target.groups))
-            body = POSITION_ONLY if target.shards else b""
+            splits = self._splits
+            groups = serving_groups(splits, *target.groups) if name == public_name(name) else target.groups
+            engines = list(map(self._engine_of, groups))
             reads = [
-                engine.query_with_position(body, Level.LINEARIZABLE, deadline - engine.time, GROUPS, 1)
+                engine.query_with_position(
+                    POSITION_ONLY, Level.LINEARIZABLE, deadline - engine.time, GROUPS, 1
+                )
                 for engine in engines
             ]
+            is_sharded = target.shards or len(groups) > 1
             results, positions = zip(
-                *(await asyncio.gather(*reads) if target.shards else [await reads[0]]), strict=True
+                *(await asyncio.gather(*reads) if is_sharded else [await reads[0]]), strict=True
             )
             failures: list[Result] = [
                 result for result in results if result.kind not in (Kind.OK, Kind.BAD_COMMAND)
             ]
-            if not failures:
-                end = Position.of_shards(positions) if target.shards else positions[0]
-                return engines[0].cluster_id, target.group, end
-            if MISROUTED not in failures:
+            if MISROUTED in failures:
+                continue
+            if failures:
                 return failures[0]
+            # A sealed group's position is the end only if no children had started when it was read.
+            if SEALED_POSITION in results:
+                if (failed := await self.refresh(Level.LINEARIZABLE, deadline - self.first.time)) is not None:
+                    return failed
+                if self._splits != splits:
+                    continue
+            end = self.combine_positions(positions) if is_sharded else positions[0]
+            return engines[0].cluster_id, groups[0], end
+
+    def combine_positions(self, positions: Sequence[Position]) -> Position:
+        """Return the position in all shards, given the position of each group that serves a state machine."""
+        lineage = self.lineage_of(positions[0])
+        if lineage is not None and all(map(lineage.contains, positions)):
+            return lineage.combine(positions)
+        return Position.of_shards(positions)
+
+    def lineage_of(self, position: Position) -> Lineage | None:
+        """Return the lineage of a position's state machine, or None if the cached directory has no splits."""
+        if self.directory is None or not self.directory.splits:
+            return None
+        group = group_of_history((position.shards or [position])[0].history)
+        return Lineage(self.first.cluster_id, self.directory, group)
+
+    async def find_directory(
+        self, is_recent: Callable[[MachineDirectory], bool], timeout: float
+    ) -> MachineDirectory | None:
+        """Return a directory that `is_recent` accepts, or else the current directory. Return None if the read fails."""
+        for level in (Level.LOCAL, Level.LINEARIZABLE):
+            if self.directory is not None and is_recent(self.directory):
+                break
+            if (failed := await self.refresh(level, timeout)) is not None:
+                return MachineDirectory(()) if failed is _NO_NAMES else None
+        return self.directory
 
     def emitting_target(self, name: str, kinds: Sequence[str]) -> Target:
         """Return the target of a subscription according to the cached directory. Raises like `target_of`."""

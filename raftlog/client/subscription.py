@@ -3,6 +3,7 @@
 `Client.subscribe` creates a `Subscription`, which has its own link to one node. The subscription tracks its
 position in the event stream, and resumes from there whenever it reconnects. `Until` ends a subscription when the
 awaitable passed as `until=` completes. For a sharded state machine, `MergedShards` takes over the connections.
+At the end of a group that was split, the subscription reconnects from the position that `Lineage` gives it.
 """
 
 import asyncio
@@ -19,19 +20,31 @@ import msgspec
 
 from raftlog.client.address_picker import AddressPicker
 from raftlog.client.dial_queue import no_dial, wait_to_dial
-from raftlog.client.merged_shards import SILENCE_TIMEOUT, MergedShards
+from raftlog.client.lineage import Lineage, knows_group
+from raftlog.client.merged_shards import SILENCE_TIMEOUT, MergedShards, ParentEnded
 from raftlog.client.subscription_errors import Compacted as Compacted
 from raftlog.client.subscription_errors import FailedNodes, NodeFailure
 from raftlog.client.subscription_errors import HistoryChanged as HistoryChanged
 from raftlog.client.subscription_errors import SubscriptionRefused as SubscriptionRefused
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.calls import CallError
-from raftlog.machine.directory import ServedMachine, event_name
-from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Emitted, Now, Position, history_of
+from raftlog.machine.directory import MachineDirectory, ServedMachine, event_name
+from raftlog.machine.event import (
+    BEGINNING,
+    NOW,
+    AnyEvent,
+    Emitted,
+    Now,
+    Position,
+    group_of_history,
+    history_of,
+)
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.shard_key import has_shard_tag, shard_of_key
 from raftlog.transport.client.frames import (
     SHARDED,
+    SPLIT,
     EventsFrame,
     SubscribeFrame,
     decode_events,
@@ -45,6 +58,7 @@ from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 
 _POLL_SECONDS = 0.1
+_LOOKUP_RETRY_SECONDS = 0.5
 E = TypeVar("E", bound=AnyEvent, covariant=True)
 _NO_RESPONSE = NodeFailure()
 
@@ -73,7 +87,7 @@ class Subscription(Generic[E]):
     When `until` completes, buffered events are dropped, and `position` stays before them. A task or future passed as
     `until` is never cancelled, so subscriptions can share it. If the node hangs, ending can take up to 4 s.
 
-    Invariants: `position` never decreases, and every event before `position` has been delivered.
+    Invariants: `position` has reached all its earlier values, and every event before `position` has been delivered.
 
     Example:
         async with client.subscribe(Sold, start=NOW) as subscription:
@@ -98,6 +112,8 @@ class Subscription(Generic[E]):
         until: Awaitable[object] | None = None,
         tasks: asyncio.TaskGroup | None = None,
         find_shards: Callable[[Sequence[str], GroupId], Awaitable[Sequence[ServedMachine]]] | None = None,
+        find_directory: Callable[[Callable[[MachineDirectory], bool]], Awaitable[MachineDirectory | None]]
+        | None = None,
     ) -> None:
         """Create a subscription. Applications call `Client.subscribe` instead.
 
@@ -108,6 +124,8 @@ class Subscription(Generic[E]):
             tasks: the task group in which `until` is awaited, and in which shards are read.
             find_shards: returns the shards of the state machine, given the group that a node named as the first.
                 Required if the state machine is sharded.
+            find_directory: returns a directory that passes a test, or else the current directory, or None during an
+                outage. Required with `find_shards`.
         """
         if not kinds:
             raise TypeError("name the kinds of events to subscribe to, such as client.subscribe(Sold)")
@@ -146,6 +164,9 @@ class Subscription(Generic[E]):
         # fields of the progress describe only the shard whose events are being delivered.
         self._random, self._tasks, self._find_shards = random, tasks, find_shards
         self._shards: MergedShards | None = None
+        self._find_directory = find_directory
+        self._follows_splits = isinstance(group, str) and group == public_name(group)
+        self._lineage: Lineage | None = None
 
     @property
     def position(self) -> Position:
@@ -159,7 +180,7 @@ class Subscription(Generic[E]):
     @property
     def at(self) -> Position:
         """The position of the last delivered event; in a sharded state machine, within the event's shard."""
-        return self._at if self._shards and self._at.history else self._resolved_position(self._at)
+        return self._at if self._at.history else self._resolved_position(self._at)
 
     @property
     def unavailable_shards(self) -> tuple[int, ...]:
@@ -284,26 +305,41 @@ class Subscription(Generic[E]):
         if self._until is not None and not self.closed:
             self._until.begin()
         await self._resolve_start()
-        while not self.closed:
-            if self._shards:
-                if await self._receive_from(self._shards):
+        try:
+            while not self.closed:
+                if self._shards:
+                    if await self._receive_from(self._shards):
+                        return
+                    continue
+                frame = await self._next_frame()
+                if frame is not None and await self._accept(frame):
                     return
-                continue
-            frame = await self._next_frame()
-            if frame is not None and await self._accept(frame):
-                return
+        except Compacted as gone:
+            # If all of a parent's events are gone, then some of its children's events may be gone too.
+            lineage = self._lineage
+            if lineage is None or isinstance(gone, HistoryChanged) or not self._follows_splits:
+                raise
+            if lineage.advance(gone.first, self._prefix).history == gone.first.history:
+                raise
+            first = await self._first_retained(self._cluster_id, lineage, gone.first)
+            raise Compacted(self.position, first) from None
         if self._until is not None and self._until.error is not None:
             raise self._until.error
         raise StopAsyncIteration
 
     async def _receive_from(self, shards: MergedShards) -> bool:
-        """Buffer the next events of any shard, or advance the position. Return False after `close`."""
+        """Buffer the next events of any shard, or advance the position. Return False after `close` or a split."""
         shards.record_delivery(self._position.in_history(self._history))
+        part = parent = None
         try:
             part = await shards.receive()
+        except ParentEnded as ended:
+            parent = group_of_history(ended.end.history)
         finally:
             self._at = self._at if self._at.history else self._at.in_history(self._history)
             self._position, self._history = shards.current_position, shards.current_position.history
+        if parent is not None:
+            await self._continue_in_children(parent)
         if part is None:
             return False
         self._next = part.next
@@ -339,14 +375,7 @@ class Subscription(Generic[E]):
         """
         if self.closed:
             return False
-        if frame.refusal == SHARDED and self._find_shards is not None:
-            if self._follows_hints and self._address in frame.members:
-                self._nodes = frozenset(frame.members)
-            await self._disconnect()
-            if (shards := await self._find_shards(self._kinds, frame.group)) and not self.closed:
-                await self._split(frame.cluster_id, shards)
-            else:
-                await self._fail_over()
+        if self._find_directory is not None and await self._change_groups(frame):
             return False
         # A rejection is final, unless this node has deleted the events (`gone`) or another node may serve them
         # (`elsewhere`).
@@ -376,50 +405,135 @@ class Subscription(Generic[E]):
             self._position = frame.next
         return True
 
-    async def _split(self, cluster: ClusterId, shards: Sequence[ServedMachine]) -> None:
-        """Continue with the merged events of all shards.
+    async def _change_groups(self, frame: EventsFrame) -> bool:
+        """Handle a frame after which other groups must be read. Return False for any other frame.
 
         Raises:
-            HistoryChanged, SubscriptionRefused: the start is no position in all of these shards.
+            HistoryChanged, SubscriptionRefused: the subscription cannot continue from its position.
         """
-        assert self._tasks is not None, "a client that finds shards has tasks"
-        start, histories = self.position, [history_of(cluster, shard.group) for shard in shards]
-        beginning = Position.of_shards([BEGINNING.in_history(history) for history in histories])
-        if start.history in histories:
-            shard = shards[histories.index(start.history)]
-            if has_shard_tag(self._prefix) and shard_of_key(self._prefix, len(shards)) == shard.shard:
-                self._group = shard.group
-                return
+        cluster, group = frame.cluster_id, frame.group
+        is_foreign = self._history not in ("", history := history_of(cluster, group))
+        # The node has resolved a name, but the position may be in that group's parent or children.
+        may_be_related = (
+            is_foreign
+            and isinstance(self._group, str)
+            and (frame.gone or not frame.refusal)
+            and _cluster_of(self._history) == _cluster_of(history)
+        )
+        if not (may_be_related or frame.refusal in (SHARDED, SPLIT)):
+            return False
+        if self._follows_hints and self._address in frame.members:
+            self._addresses.set_members(frame.members, self._address)
+            self._nodes = frozenset(frame.members)
+        await self._disconnect()
+        if frame.refusal == SPLIT and not is_foreign:
+            self._cluster_id, self._group, self._history = cluster, group, history
+            self._position = self._next = frame.next
+            await self._continue_in_children(group)
+        elif (lineage := await self._find_lineage(frame)) is None or self.closed:
+            await self._fail_over()
+        elif frame.refusal == SHARDED or (self._follows_splits and lineage.contains(self.position)):
+            await self._start_in(cluster, lineage)
+        elif not self._follows_splits and lineage.is_same_name(self._history, history):
+            self._cluster_id, self._group = cluster, group_of_history(self._history)
+        else:
+            await self._check_history(frame)
+        return True
+
+    async def _find_lineage(self, frame: EventsFrame) -> Lineage | None:
+        """Return the lineage of a frame's group, recent enough for the position. Return None during an outage."""
+        assert self._find_directory is not None, "only a client's subscription changes groups"
+        group, start = frame.group, self.position
+        if frame.refusal == SHARDED and self._find_shards is not None:
+            if not (shards := await self._find_shards(self._kinds, group)):
+                return None
+            group = shards[0].group
+        # A directory that knows a group also knows the group's ancestors, which have lower ids.
+        groups = [group]
+        if _cluster_of(start.history) == _cluster_of(history_of(frame.cluster_id, group)):
+            groups += [max(group, group_of_history(part.history)) for part in start.shards or [start]]
+        directory = await self._find_directory(lambda known: all(knows_group(known, each) for each in groups))
+        return None if directory is None else Lineage(frame.cluster_id, directory, group)
+
+    async def _start_in(self, cluster: ClusterId, lineage: Lineage) -> None:
+        """Begin to read a state machine that has shards.
+
+        Raises:
+            HistoryChanged, SubscriptionRefused: the start is no position in all its present or former shards.
+        """
+        start = self.position
+        if not start.history:
+            if start != BEGINNING:
+                raise SubscriptionRefused(
+                    f"{lineage.name} is sharded, and {start} is no position in all its shards: "
+                    "save positions as text, or subscribe to one shard"
+                )
+            start = lineage.beginning
+        shard, shards = lineage.shards.get(start.history, (0, 0))
+        if shards and not (has_shard_tag(self._prefix) and shard_of_key(self._prefix, shards) == shard):
             raise SubscriptionRefused(
                 f"position {start} is in one shard, and says nothing about the others: "
-                f"subscribe with client.machine({shard.name!r})"
+                f"subscribe with client.machine('{lineage.name}.{shard}')"
             )
-        if not start.history and start != BEGINNING:
-            raise SubscriptionRefused(
-                f"{shards[0].machine_name} is sharded, and {start} is no position in all its shards: "
-                "save positions as text, or subscribe to one shard"
-            )
-        positions = start.shards if start.history == beginning.history else beginning.shards
-        merged = MergedShards(
+        if shards or lineage.is_whole(start):
+            self._cluster_id = cluster
+            await self._read_from(lineage, start)
+            return
+        first = await self._first_retained(cluster, lineage, lineage.beginning)
+        if not self.closed:
+            raise HistoryChanged(start, first)
+
+    async def _continue_in_children(self, parent: GroupId) -> None:
+        """Replace a parent whose events are all delivered. If that fails, a node will report the parent's end again.
+
+        Raises:
+            SubscriptionRefused: the subscription is for this group only.
+        """
+        if not self._follows_splits or self._find_directory is None:
+            raise SubscriptionRefused(SPLIT)
+        directory = await self._find_directory(lambda known: bool(replacing_split(known.splits, parent)))
+        if directory is None or replacing_split(directory.splits, parent) is None:
+            await asyncio.sleep(_LOOKUP_RETRY_SECONDS)
+        elif not self.closed:
+            await self._read_from(Lineage(self._cluster_id, directory, parent), self.position)
+
+    async def _read_from(self, lineage: Lineage, position: Position) -> None:
+        """Continue with the groups that have the events after a position."""
+        position, former = lineage.advance(position, self._prefix), self._shards
+        first = (position.shards or [position])[0]
+        self._at = self.at if self._history and not self._at.shards else first
+        self._lineage, self._group = lineage, group_of_history(first.history)
+        self._nodes = former.nodes if former else self._nodes
+        self._shards = self._merge(self._cluster_id, lineage, position) if position.shards else None
+        self._position, self._next, self._history = first, first, first.history
+        self._failed.clear()
+        if former is not None:
+            await former.close()
+
+    async def _first_retained(self, cluster: ClusterId, lineage: Lineage, start: Position) -> Position:
+        """Return the position from `start` on that skips only deleted events, in parents and in their children."""
+        while True:
+            merged = self._merge(cluster, lineage, lineage.advance(start, self._prefix))
+            try:
+                start = await merged.first_retained()
+            finally:
+                await merged.close()
+            if lineage.advance(start, self._prefix).history == start.history:
+                return start
+
+    def _merge(self, cluster: ClusterId, lineage: Lineage, start: Position) -> MergedShards:
+        assert self._tasks is not None, "a client that finds shards has tasks"
+        return MergedShards(
             self._dialer,
             self._nodes,
             self._random,
             self._tasks,
             msgspec.structs.replace(self._request(), machine="", emitter_of=(), cluster_id=cluster),
-            list(zip(shards, positions, strict=True)),
+            start,
+            lineage.directory,
             first_node=self._address,
             follow=self._follows_hints,
         )
-        if start.history in ("", beginning.history):
-            self._shards, self._history = merged, histories[0]
-            self._position = self._at = positions[0]
-            return
-        try:
-            first = await merged.first_retained()
-        finally:
-            await merged.close()
-        if not self.closed:
-            raise HistoryChanged(start, first)
 
     async def _check_history(self, frame: EventsFrame) -> bool:
         """Return whether a frame belongs to the subscription's history.
@@ -485,6 +599,10 @@ class Subscription(Generic[E]):
         link, self._link = self._link, None
         if link is not None:
             await link.close()
+
+
+def _cluster_of(history: str) -> str:
+    return history.partition("-")[0]
 
 
 class Until:

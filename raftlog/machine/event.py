@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import is_dataclass
 from enum import Enum
-from functools import cache
+from functools import cache, lru_cache
 from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias
 
 import msgspec
@@ -75,7 +75,9 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
     text or with pickle. The history is not a field, so comparisons, msgspec's encodings and `replace` ignore it.
 
     A position in all shards of a state machine has one position for each shard in `shards`, and its fields are their
-    sums. It is written `17.0.2,9.0.0@8c1f0a52e9b7d634-1x2`. Compare such positions with `has_reached`.
+    sums. It is written `17.0.2,9.0.0@8c1f0a52e9b7d634-1x2`. Compare such positions with `has_reached`, and also
+    positions from both sides of a split. While a split is half read, a parent's position stands in for each of its
+    children, and the history lists the groups, as in `@8c1f0a52e9b7d634-3.2.5.2`.
 
     Example:
         position = Position.parse("17.0.2")
@@ -105,13 +107,31 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
     def of_shards(cls, shards: "Sequence[Position]") -> Self:
         """Combine the positions in all shards of a state machine, each with its history, in the order of the shards."""
         position = cls(*map(sum, zip(*map(msgspec.structs.astuple, shards), strict=True)))
-        vars(position).update(shards=tuple(shards), history=f"{shards[0].history}x{len(shards)}")
+        history = _joint_history(tuple([shard.history for shard in shards]))
+        vars(position).update(shards=tuple(shards), history=history)
         return position
 
     def has_reached(self, other: "Position") -> bool:
-        """Return whether this position is at or after `other`, in every shard."""
-        return self >= other and all(
-            own >= theirs for own, theirs in zip(self.shards, other.shards, strict=False)
+        """Return whether this position is at or after `other`, in every shard that both positions concern.
+
+        Both must be positions of one state machine, which may have been split between them.
+        """
+        if self.history.partition("-")[0] != other.history.partition("-")[0]:
+            return self >= other and all(
+                own >= theirs for own, theirs in zip(self.shards, other.shards, strict=False)
+            )
+        ours, others = self.shards or (self,), other.shards or (other,)
+        pairs = [
+            (ours[at % len(ours)], others[at % len(others)]) for at in range(max(len(ours), len(others)))
+        ]
+        if not (self.shards and other.shards):
+            pairs = [pair for pair in pairs if pair[0].history == pair[1].history] or pairs
+        # A child has a higher group id than its parent, and follows all of the parent's events.
+        return all(
+            own >= theirs
+            if own.history == theirs.history
+            else group_of_history(own.history) > group_of_history(theirs.history)
+            for own, theirs in pairs
         )
 
     def in_history(self, history: str) -> Self:
@@ -151,6 +171,9 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
             return cls.of_shards(
                 [cls.parse(f"{part}@{sharded['cluster']}-{group}") for group, part in groups]
             )
+        if (mixed := _MIXED_HISTORY.fullmatch(history)) and place.count(",") == history.count("."):
+            pairs = zip(place.split(","), mixed["groups"].split("."), strict=True)
+            return cls.of_shards([cls.parse(f"{part}@{mixed['cluster']}-{group}") for part, group in pairs])
         parts = place.split(".")
         if not 1 <= len(parts) <= 3 or not all(part.isascii() and part.isdigit() for part in parts):
             raise ValueError(f"{text!r} is no position: write an entry's index, such as 17, or 17.0.2")
@@ -169,8 +192,23 @@ def history_of(cluster: ClusterId, group: GroupId) -> str:
     return f"{cluster:016x}-{group}" if cluster else ""
 
 
+def group_of_history(history: str) -> GroupId:
+    """Return the group in a result of `history_of`, or 0 for an unknown history."""
+    group = history.partition("-")[2]
+    return GroupId(int(group) if group.isdecimal() else 0)
+
+
+@lru_cache(maxsize=64)
+def _joint_history(histories: tuple[str, ...]) -> str:
+    """Return the history of a position in all shards. Only a parent among other parents' children appears twice."""
+    if len(set(histories)) in (1, len(histories)):
+        return f"{histories[0]}x{len(histories)}"
+    return ".".join([histories[0], *(str(group_of_history(history)) for history in histories[1:])])
+
+
 _HISTORY = re.compile(r"[0-9a-f]{16}-(0|[1-9][0-9]*)")
 _SHARDED_HISTORY = re.compile(r"(?P<cluster>[0-9a-f]{16})-(?P<group>[0-9]+)x(?P<shards>[0-9]+)")
+_MIXED_HISTORY = re.compile(r"(?P<cluster>[0-9a-f]{16})-(?P<groups>[0-9]+(\.[0-9]+)+)")
 
 BEGINNING = Position(1)
 """The position before the first possible event."""

@@ -70,7 +70,7 @@ from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, NodeFrame, Routing
+from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, SEALED_POSITION, NodeFrame, Routing
 from raftlog.transport.peer.bulk import Bulk, NoBulk
 from raftlog.transport.peer.codec import encode_frame, lane_of
 from raftlog.transport.peer.connection_log import OnEvent
@@ -594,7 +594,9 @@ class Node:
         if (replica := self._replicas.get(group)) is None:
             return self.no_group_reply(group)
         if machine == GROUPS:
-            return Result(Kind.OK) if body == POSITION_ONLY else self._directory_reply()
+            if body != POSITION_ONLY:
+                return self._directory_reply()
+            return SEALED_POSITION if self._is_sealed(replica) else Result(Kind.OK)
         if machine == REPLICA_VIEW:
             return self._view_reply(replica, body)
         if group in self._shards and (wrong := self._wrong_shard(group, machine, body)):

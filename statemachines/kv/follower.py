@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple, Self, TypeAlias
 
-from raftlog import Client, HistoryChanged, Level, Now, Position, Subscription
+from raftlog import Client, HistoryChanged, Level, Now, Position, Subscription, shard_of_key
 from statemachines.kv import BulkDeleted, Changed, Entry, Item, KeyValue, Listing, Page
 
 KeyEvent: TypeAlias = Changed | BulkDeleted
@@ -48,9 +48,8 @@ class InitialScan:
         """The `after` argument that fetches the next page."""
         self._ends: list[str] = []
         self._positions: list[Position] = []
-        self._shard_of: dict[str, int] = {}
-        """The number of each shard by its history, if the pages are merged from several shards."""
-        self._latest: Position | None = None
+        self._latest: list[Position] = []
+        """The positions that no later page has reached. Only stale reads leave more than one."""
 
     def add(self, page: Page, position: Position) -> list[Changed]:
         """Record the next page like `record`, and return its items as changes."""
@@ -61,10 +60,7 @@ class InitialScan:
         """Record the next page, which reflects all events before `position`."""
         self.start = self.start or position
         self._positions.append(position)
-        self._shard_of = self._shard_of or {part.history: shard for shard, part in enumerate(position.shards)}
-        latest = self._latest or position
-        parts = [max(pair) for pair in zip(latest.shards, position.shards, strict=False)]
-        self._latest = Position.of_shards(parts) if parts else max(latest, position)
+        self._latest = [*(each for each in self._latest if not position.has_reached(each)), position]
         self.after, self.whole = page.after, page.after is None
         if page.after is not None:
             self._ends.append(page.after)
@@ -75,11 +71,13 @@ class InitialScan:
             return False
         # The page of a key that is not scanned yet will be at least as new as the last page.
         read_at = self._positions[min(bisect_left(self._ends, key), len(self._positions) - 1)]
-        return at < (read_at.shards[self._shard_of[at.history]] if read_at.shards else read_at)
+        if read_at.shards:
+            read_at = read_at.shards[shard_of_key(key, len(read_at.shards))]
+        return at < read_at if at.history == read_at.history else not at.has_reached(read_at)
 
     def passed(self, position: Position) -> bool:
         """Return whether all changes from `position` on are newer than the initial scan."""
-        return self._latest is None or position.has_reached(self._latest)
+        return all(map(position.has_reached, self._latest))
 
 
 class Follower:
@@ -144,7 +142,7 @@ class Follower:
             page, position = await read(KeyValue.list_keys, self._prefix, after=after, limit=self._page_keys)
         else:
             page, position = await read(KeyValue.scan, self._prefix, after=after, limit=self._page_keys)
-        if (first := self._scan.start) is not None and first.history != position.history:
+        if (first := self._scan.start) is not None and not self._client.continues(first, position):
             raise HistoryChanged(first, Position(1).in_history(position.history))
         self._scan.record(page, position)
         return page.items if isinstance(page, Page) else page.entries

@@ -20,7 +20,16 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, NamedTuple, Self
 
-from raftlog import BlockingClient, CallError, CallForbidden, Client, Compacted, Level, Position
+from raftlog import (
+    BlockingClient,
+    CallError,
+    CallForbidden,
+    Client,
+    Compacted,
+    Level,
+    Position,
+    has_shard_tag,
+)
 from statemachines.kv import BulkDeleted, Changed, KeyValue, watch
 from statemachines.kv.follower import load_items
 
@@ -216,7 +225,7 @@ class _Copy(Mapping[str, bytes]):
         began = self._clock()
         items, follower = await load_items(client, self.prefix, watch.PAGE_KEYS)
         changes = follower.changes
-        if changes.position.history != self._position.history:
+        if not client.continues(self._position, changes.position):
             self._version = 0
         self._generation += 1
         self._values = {key: item.value for key, item in items.items()}
@@ -260,17 +269,17 @@ class _Copy(Mapping[str, bytes]):
         A subscription alone proves nothing: its node may be cut off from the majority without knowing it yet.
         """
         ends, after = _LogEnds(client, self._clock), self._fresh_at
-        if self._position.shards:
-            key = asyncio.get_running_loop(), client, self._clock, self._position.history
-            ends = _SHARED_LOG_ENDS.setdefault(key, ends)
         while True:
+            if self._position.shards and not has_shard_tag(self.prefix):
+                key = asyncio.get_running_loop(), client, self._clock, self._position.history
+                ends = _SHARED_LOG_ENDS.setdefault(key, ends)
             self._confirm_now.clear()
             after, outcome = await ends.read(self.prefix, after=after)
             if isinstance(outcome, CallError):
                 self.error = outcome
             else:
                 version, position = outcome
-                if position.history != self._position.history:
+                if not client.continues(self._position, position):
                     return
                 self.error = None
                 self._confirmations.append((position, version, after))

@@ -222,7 +222,7 @@ async def change_pages(
                     await follower.close()
                     follower = None
             page, now = await read_patiently(version, after)
-            if now.history != position.history:
+            if not client.continues(position, now):
                 raise HistoryChanged(position, now)
             position = now
     finally:

@@ -13,8 +13,9 @@ from typing import Any
 
 import msgspec
 
-from raftlog.core.group_list import MAX_SHARDS, without_shard
+from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.split import is_layout_name, public_name, replacing_split
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
@@ -27,6 +28,7 @@ from raftlog.transport.client.frames import (
     FULL,
     PROTOCOL_VERSION,
     SHARDED,
+    SPLIT,
     EventsFrame,
     ShardEvents,
     SubscribeFrame,
@@ -140,24 +142,24 @@ class EventService:
                 return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
             if machines[0].shards and machines[0].name != request.machine.strip().lower():
                 return _refused(group, SHARDED)
-        refusal = self._refusal(request, group, is_current=is_current, has_room=has_room)
+        refusal = self._refusal(request, group, request.start, is_current=is_current, has_room=has_room)
         if refusal is not None and refusal.full:
             self._count_rejection()
         return refusal or ShardEvents(group, request.start)
 
     async def _check_shards(
-        self, request: SubscribeFrame, has_room: bool, groups: Sequence[GroupId]
+        self, request: SubscribeFrame, has_room: bool, starts: Mapping[GroupId, Position]
     ) -> list[ShardEvents]:
         """Return a refusal for each of the groups that this node does not stream."""
         node = self._node
         is_current = (
-            not all(node.serves(group) or self._is_listed(group) for group in groups)
+            not all(node.serves(group) or self._is_listed(group) for group in starts)
             and await self._catch_up()
         )
         refusals = [
             refusal
-            for group in groups
-            if (refusal := self._refusal(request, group, is_current=is_current, has_room=has_room))
+            for group, start in starts.items()
+            if (refusal := self._refusal(request, group, start, is_current=is_current, has_room=has_room))
         ]
         if any(refusal.full for refusal in refusals):
             self._count_rejection()
@@ -210,7 +212,7 @@ class EventService:
         return machines.directory.groups_emitting(request.emitter_of)
 
     def _refusal(
-        self, request: SubscribeFrame, group: GroupId, *, is_current: bool, has_room: bool
+        self, request: SubscribeFrame, group: GroupId, start: Position, *, is_current: bool, has_room: bool
     ) -> ShardEvents | None:
         node = self._node
         if request.cluster_id not in (0, node.cluster_id):
@@ -221,6 +223,11 @@ class EventService:
             )
         if not (is_current or node.serves(group) or self._is_listed(group)):
             return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
+        if (end := _end_of_parent(node, group)) is not None:
+            if start >= end:
+                return ShardEvents(group, end, refusal=SPLIT)
+            if node.machines.listed.was_removed(group):
+                return _gone(group, end)
         if not node.serves(group) or (self._replicas.has_moved(group) and node.redirect(group)):
             rejection = msgspec.msgpack.decode(
                 node.no_group_reply(group, expected=not node.serving).body, type=Refusal
@@ -354,12 +361,12 @@ class _EventSource:
         emits = self._applier.class_versions.emits
         prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
         self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
-        self.machine_name = "" if stream.permit is None else without_shard(name_of(node, group))
+        self.machine_name = "" if stream.permit is None else public_name(name_of(node, group))
         self.last_serving_at = stream.time()
 
     async def read(self) -> ShardEvents | None:
         """Return the next matching events and advance, or return a refusal. Return None if there is nothing new."""
-        if (refusal := self.redirection()) is not None:
+        if (refusal := self.ending() or self.redirection()) is not None:
             return refusal
         try:
             batch = await self.events.read(self.position)
@@ -369,15 +376,30 @@ class _EventSource:
             return refusal
         if batch is None:
             return None
+        end = _end_of_parent(self._node, self.group)
         if isinstance(batch, EventsGone):
-            reason = f"events before {batch.first} are gone here"
-            return ShardEvents(self.group, batch.first, refusal=reason, gone=True)
+            return _gone(self.group, min(batch.first, end or batch.first))
+        if end is not None and self.position < end < batch.end:
+            batch = msgspec.structs.replace(batch, end=end)
         self.position = batch.end
         rows = self.filter.select(batch.rows)
         find_withheld = getattr(self._applier.machine, "find_withheld_events", None)  # `WithholdsEvents`
         if rows and find_withheld and (is_withheld := find_withheld()):
             rows = [row for row in rows if not is_withheld(row.kind, row.key, row.body)]
         return ShardEvents(self.group, batch.end, rows)
+
+    def ending(self) -> ShardEvents | None:
+        """Return the last refusal if children have replaced the group and all its events were read, or None."""
+        if (seal := self._applier.seal) is None or self.position.index <= seal.at.index:
+            return None
+        if (end := _end_of_parent(self._node, self.group)) is None:
+            # Group 0 outlives its children, and the record of its split.
+            if self.group == META_GROUP and is_layout_name(name_of(self._node, META_GROUP)):
+                return self._refuse("the state machine was removed from the cluster", elsewhere=False)
+            return None
+        # A replica that lags may be at a seal that was lifted. A restored parent's last seal may precede `end`.
+        has_ended = self.position >= end or seal.is_released
+        return ShardEvents(self.group, end, refusal=SPLIT) if has_ended else None
 
     def may_keep_alive(self) -> bool:
         """Return False for a placed group without a leader: silence is how a forwarding node notices the outage."""
@@ -486,7 +508,7 @@ class _ShardSubscriber:
     def __init__(
         self,
         stream: _Stream,
-        check: Callable[[Sequence[GroupId]], Awaitable[list[ShardEvents]]],
+        check: Callable[[Mapping[GroupId, Position]], Awaitable[list[ShardEvents]]],
         passes: asyncio.Semaphore,
     ) -> None:
         """`check` returns the refusals among newly requested shards. All subscribers of a node share `passes`."""
@@ -578,7 +600,7 @@ class _ShardSubscriber:
             raise BadFrame(f"a subscription's stream carries 1 to {MAX_SHARDS} shards")
         if any(min(group, at.index, at.ordinal, at.n) < 0 for group, at in rows):
             raise BadFrame("a shard's group or position is negative")
-        for refusal in await self._check(list(starts)):
+        for refusal in await self._check(starts):
             self._parts.append(refusal)
             del starts[refusal.group]
         for group, start in starts.items():
@@ -609,7 +631,13 @@ class _ShardSubscriber:
         one_per_machine = {source.machine_name: source for source in self._sources.values()}
         is_denied = any(source.denial() for source in one_per_machine.values())
         ends, now = self._stream.replicas.ends(self._sources.keys()), self._stream.time()
+        has_splits = bool(self._stream.node.machines.listed.splits)
         for group, source in list(self._sources.items()):
+            if has_splits and (wait := self._waits.get(group)) is not None:
+                source.position = source.events.position_after(wait)
+                if (refusal := source.ending()) is not None:
+                    self._drop(refusal)
+                    continue
             # An idle shard must cost next to nothing. `is` also fails for a replaced replica's former `events`.
             if (end := ends[group]) is not None and end is source.events.end and not is_denied:
                 source.last_serving_at = now
@@ -665,6 +693,17 @@ def _decode_request(frame: bytes) -> SubscribeFrame:
 
 def _refused(group: GroupId, reason: str, *, elsewhere: bool = False) -> ShardEvents:
     return ShardEvents(group, BEGINNING, refusal=reason, elsewhere=elsewhere)
+
+
+def _gone(group: GroupId, first: Position) -> ShardEvents:
+    return ShardEvents(group, first, refusal=f"events before {first} are gone here", gone=True)
+
+
+def _end_of_parent(node: Node, group: GroupId) -> Position | None:
+    """Return the position at which a group's children continue its events, or None if no children have started."""
+    splits = node.machines.listed.splits
+    seal = split.seal_of(group) if splits and (split := replacing_split(splits, group)) else None
+    return None if seal is None else Position(seal.index + 1)
 
 
 def _size_of(rows: Sequence[Emitted]) -> int:

@@ -30,8 +30,15 @@ Clients recognize this result by comparing it, so the text must never change.
 """
 POSITION_ONLY = b"\xc0"
 """The body of a query for the directory whose sender needs only the response's position, and gets an empty result."""
+SEALED_POSITION = Result(Kind.OK, b"sealed")
+"""The result of `POSITION_ONLY` in a sealed group, whose children may have later events."""
 SHARDED = "the state machine is sharded: subscribe to each shard by its name, such as NAME.0"
 """The refusal of a subscription to a whole sharded state machine. Clients compare the text, so it must never change."""
+SPLIT = (
+    "this shard or state machine was split, and its later events are in the new shards: subscribe to the whole "
+    "state machine, with a client of the nodes' release"
+)
+"""The refusal that follows a parent's last event. Clients compare the text, so it must never change."""
 FULL = "this node already has "
 """The start of the refusal at the limit of subscribers. Earlier releases send only the text, without `full`."""
 NO_REPLICA = "this node has no current replica of "

@@ -58,7 +58,7 @@ class EmittingNode:
 
     def replica(self, group: GroupId) -> SimpleNamespace:
         return SimpleNamespace(
-            applier=SimpleNamespace(machine=None, class_versions=SimpleNamespace(emits=()))
+            applier=SimpleNamespace(machine=None, seal=None, class_versions=SimpleNamespace(emits=()))
         )
 
     def events(self, group: GroupId) -> EventStream | None:

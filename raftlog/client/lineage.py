@@ -1,0 +1,108 @@
+"""`Lineage`, which carries event positions across the splits of a state machine.
+
+Part i of a position with N parts stands for the keys of shard i of N, and its history names the group from which their
+events are read. A parent that is not read to its seal yet fills the parts of all its children.
+"""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from raftlog.core.ids import ClusterId, GroupId
+from raftlog.core.split import replacing_split
+from raftlog.machine.directory import MachineDirectory
+from raftlog.machine.event import BEGINNING, Position, group_of_history, history_of
+from raftlog.machine.shard_key import shard_of_key
+
+
+class Lineage:
+    """The present and former groups of the state machine to which `group` belongs, according to a directory."""
+
+    def __init__(self, cluster: ClusterId, directory: MachineDirectory, group: GroupId) -> None:
+        self._cluster = cluster
+        self.directory = directory
+        names = {
+            split.name
+            for split in directory.splits
+            if group in split.parents or split.parent_of(group) is not None
+        }
+        self._splits = [split for split in directory.splits if split.name in names]
+        if self._splits:
+            oldest = self._splits[0]
+            self.name, first, shards = oldest.name, oldest.first_parent, oldest.old_shards
+        elif (served := directory.of_group(group)) is not None:
+            self.name, first, shards = served.machine_name, GroupId(group - served.shard), served.shards
+        else:
+            self.name, first, shards = "", group, 0
+        parts = [self._in_group(BEGINNING, first + shard) for shard in range(shards or 1)]
+        self.beginning = Position.of_shards(parts) if shards else parts[0]
+        """The position before the state machine's first event."""
+        self.shards = {part.history: (shard, shards) for shard, part in enumerate(parts)}
+        """By the history of each group that has started: its shard, and the number of shards in its layout or 0."""
+        for split in self._splits:
+            for parent in split.parents[: len(split.seals)]:
+                for shard, child in split.children_of(parent).items():
+                    self.shards[history_of(cluster, child)] = shard, split.shards
+
+    def contains(self, position: Position) -> bool:
+        """Return whether all parts of a position are in groups of this state machine."""
+        return all(part.history in self.shards for part in position.shards or [position])
+
+    def is_whole(self, position: Position) -> bool:
+        """Return whether a position has each of the state machine's keys in exactly one group."""
+        if not self.contains(position):
+            return False
+        if not (parts := position.shards):
+            return not self.shards[position.history][1]
+        counts = Counter(part.history for part in parts)
+        for number, part in enumerate(parts):
+            shard, shards = self.shards[part.history]
+            if (
+                counts[part.history] * shards != len(parts)
+                or number % shards != shard
+                or part != parts[shard]
+            ):
+                return False
+        return True
+
+    def is_same_name(self, history: str, other: str) -> bool:
+        """Return whether two groups have had the same name, such as `carts.1`, in different layouts."""
+        own, theirs = self.shards.get(history), self.shards.get(other)
+        return own is not None and theirs is not None and own[0] == theirs[0] and 0 not in (own[1], theirs[1])
+
+    def combine(self, positions: Sequence[Position]) -> Position:
+        """Return the position in all shards, given positions in groups that together have each key once."""
+        size = max(self.shards[position.history][1] for position in positions)
+        parts: dict[int, Position] = {}
+        for position in positions:
+            shard, shards = self.shards[position.history]
+            parts |= dict.fromkeys(range(shard, size, shards or 1), position)
+        if len(parts) < size:  # only the children of one named shard: no subscription starts there
+            return Position.of_shards(positions)
+        return Position.of_shards([parts[number] for number in range(size)]) if size else positions[0]
+
+    def advance(self, position: Position, prefix: str) -> Position:
+        """Replace each parent that is read up to its seal with the beginning of its children.
+
+        A position in a single shard continues in the child that has the `{tag}` of `prefix`.
+        """
+        is_whole, advanced = self.is_whole(position), []
+        for part in {part.history: part for part in position.shards or [position]}.values():
+            group = group_of_history(part.history)
+            split = replacing_split(self._splits, group)
+            if split is None or (seal := split.seal_of(group)) is None or part.index <= seal.index:
+                advanced.append(part)
+                continue
+            # The parent's log goes on after the seal, and those indexes mean nothing in a child.
+            birth, children = Position(seal.index + 1), split.children_of(group)
+            if not is_whole:
+                return self._in_group(birth, children[shard_of_key(prefix, split.shards)])
+            advanced += [self._in_group(birth, child) for child in children.values()]
+        return self.combine(advanced) if is_whole else position
+
+    def _in_group(self, position: Position, group: int) -> Position:
+        return position.in_history(history_of(self._cluster, GroupId(group)))
+
+
+def knows_group(directory: MachineDirectory, group: GroupId) -> bool:
+    """Return whether a directory lists a group, or has the split that replaced the group."""
+    return directory.of_group(group) is not None or replacing_split(directory.splits, group) is not None
