@@ -9,7 +9,7 @@ Three kinds of evidence show a wrong division:
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from time import thread_time
@@ -72,15 +72,20 @@ class DivisionReport(msgspec.Struct, frozen=True):
 
 
 def dry_run_division(
-    copy: Applier, children: Mapping[int, GroupId], shards: int, recent: Sequence[bytes]
+    copy: Applier,
+    children: Mapping[int, GroupId],
+    shards: int,
+    recent: Sequence[bytes],
+    *,
+    clock: Callable[[], float] = thread_time,
 ) -> DivisionReport:
     """Divide a state into `children`, which are keyed by their numbers among all `shards`, and verify the result.
 
     This destroys `copy`. `recent` has the bodies of recent commands, oldest first. Only a sample of the keys is
-    verified, so a report without a problem is no proof.
+    verified, so a report without a problem is no proof. `clock` returns seconds, and limits the sample.
     """
     try:
-        return _DryRun(copy, children, shards, _NODE_SECONDS).run(recent)
+        return _DryRun(copy, children, shards, clock).run(recent)
     except NotDivisible as error:
         return DivisionReport(str(error))
 
@@ -103,7 +108,7 @@ def find_division_problem(
                 parent.apply(entry)
             with suppress(NotDivisible):  # a class may reject some of its states
                 if (
-                    problem := _DryRun(parent, children, _CHECKED_SHARDS, math.inf)
+                    problem := _DryRun(parent, children, _CHECKED_SHARDS, lambda: 0.0)
                     .run(commands, queries)
                     .problem
                 ):
@@ -133,7 +138,7 @@ class _DryRun:
     """One division with its verification. Only one child is restored at a time."""
 
     def __init__(
-        self, parent: Applier, children: Mapping[int, GroupId], shards: int, max_seconds: float
+        self, parent: Applier, children: Mapping[int, GroupId], shards: int, clock: Callable[[], float]
     ) -> None:
         if problem := why_not_divisible(type(parent.machine)):
             raise NotDivisible(problem)
@@ -141,7 +146,7 @@ class _DryRun:
         self._class = type(parent.machine)
         self._children = children
         self._shards = shards
-        self._max_seconds = max_seconds
+        self._clock = clock
         self._warnings: dict[str, str] = {}
         """One warning for each subject."""
 
@@ -158,9 +163,9 @@ class _DryRun:
             division = Division(self._children, self._shards)
             for part in division.parts:
                 copy = self._restore(parent.group, pieces)  # not timed, because a node forks instead
-                began = thread_time()
+                began = self._clock()
                 states |= {child.group: child for child in division.of_copy(copy, part)}
-                seconds += thread_time() - began
+                seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
         except NotDivisible:
             raise
@@ -225,9 +230,9 @@ class _DryRun:
             )
         keys = [key for _, body in commands for key in keys_of(call_in(self._class, body), body)]
         queries = [(method.call, body) for body in given if (method := machine.method_in(body))]
-        deadline, size = thread_time() + self._max_seconds, 0
+        deadline, size = self._clock() + _NODE_SECONDS, 0
         for number, (call, body) in enumerate([*queries, *queries_for(machine, calls, keys)]):
-            if number >= len(calls) and (thread_time() > deadline or size > _MAX_RESULT_BYTES):
+            if number >= len(calls) and (self._clock() > deadline or size > _MAX_RESULT_BYTES):
                 return
             try:
                 shard = shard_of(call, body, self._shards)
@@ -331,11 +336,11 @@ class _DryRun:
         return applier
 
     def _repeat(self, applier: Applier, commands: Sequence[bytes]) -> None:
-        deadline = thread_time() + self._max_seconds / len(self._children)
+        deadline = self._clock() + _NODE_SECONDS / len(self._children)
         for body in commands:
             payload = encode_commands([Command(0, 0, 0, MACHINE, applier.versions.command_version, body)])
             applier.apply(entry_for(applier, applier.applied.index + 1, applier.log_time, payload))
-            if thread_time() > deadline:
+            if self._clock() > deadline:
                 return
 
 

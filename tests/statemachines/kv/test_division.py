@@ -60,7 +60,9 @@ def test_keys_keep_their_versions_expiry_and_history():
             assert call(children[shard_of_key(key, 6)], method, key) == call(parent, method, key)
     whole, parts = call(parent, Store.store_usage), [call(child, Store.store_usage) for child in children]
     assert sum(part.keys for part in parts) == whole.keys
-    assert sum(part.bytes for part in parts) == whole.bytes + 5 * 120  # every child has the erasure
+    # The erasure counts in every child, and the session in each child that has some of its keys.
+    with_session = {shard_of_key(key, 6) for key in KEYS if key[0] == "s"}
+    assert sum(part.bytes for part in parts) == whole.bytes + 5 * 120 + (len(with_session) - 1) * 800
     assert sum(part.history.bytes for part in parts) == whole.history.bytes
     assert {part.quota for part in parts} == {1 << 20}
     report = dry_run_division(parent, CHILDREN, 6, ())
