@@ -17,6 +17,7 @@ from raftlog.admin.values import (
     NewLeader,
     RunningClass,
     SnapshotProgress,
+    SplitStatus,
     StartProgress,
     TakenSnapshot,
 )
@@ -49,6 +50,7 @@ ARCHIVE_REPORT = StructCodec(ArchiveReport, pb.ReportArchiveRequest)
 ARCHIVE_RESPONSE = StructCodec(ArchiveResponse, pb.ReportArchiveReply)
 PLACEMENT_CHANGE = StructCodec(PlacementChange, pb.PlacementChange)
 PLACEMENT_STATUS = StructCodec(PlacementStatus, pb.PlacementStatus)
+SPLIT_STATUS = StructCodec(SplitStatus, pb.SplitStatus)
 _members = StructCodec(Member, pb.Member)
 member_message, read_member = _members.message, _members.read
 _snapshots = StructCodec(TakenSnapshot, pb.SnapshotOf)

@@ -140,12 +140,16 @@ def _should_run(node: StatusReply, entry: ListedMachine) -> bool:
 
 
 def select_groups(views: Sequence[GroupView], name: str | None) -> list[GroupView]:
-    """Return the views of the named state machine or shard, or all views if `name` is None. Raises NoSuchMachine."""
+    """Return the views of the named state machine or shard, or all views if `name` is None. Raises NoSuchMachine.
+
+    A state machine's name selects the groups that have its keys, which during a split are of two layouts.
+    """
     if name is None:
         return list(views)
     served = (ServedMachine(group=view.group, name=view.name, classes=(view.machine,)) for view in views)
-    groups = {machine.group for machine in MachineDirectory(tuple(served)).groups_named(name)}
-    return [view for view in views if view.group in groups]
+    groups = {machine.group for machine in MachineDirectory(tuple(served)).groups_in_all_layouts(name)}
+    named = [view for view in views if view.group in groups]
+    return [view for view in named if not view.listed.retired] or named
 
 
 def machines_suffix(names: Sequence[str], total: int) -> str:

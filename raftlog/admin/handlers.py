@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
-from raftlog.admin.group_view import group_views
-from raftlog.core.group_list import without_shard
+from raftlog.admin.group_view import GroupView, group_views
+from raftlog.core.split import public_name
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
@@ -15,7 +15,7 @@ _codec = StructCodec(HandlerStatus, pb.HandlerStatus)
 def known_handlers(answers: Iterable[object]) -> list[HandlerStatus]:
     """Return the status of each handler in each group, from the replica that has applied the most."""
     statuses: list[HandlerStatus] = []
-    for view in group_views(answers):
+    for view in _serving_groups(answers):
         # Ask only that replica: a lagging replica still lists a handler that has been removed.
         if newest := max(view.replicas, key=lambda replica: replica.status.applied, default=None):
             statuses += (_codec.read(each) for each in newest.node.handlers if each.machine == view.name)
@@ -24,11 +24,11 @@ def known_handlers(answers: Iterable[object]) -> list[HandlerStatus]:
 
 def unreported_groups(answers: Sequence[object]) -> list[str]:
     """Return the names of the state machines and shards that may have handlers, but have no responding replica."""
-    views = group_views(answers)
-    without_handlers = {without_shard(view.name) for view in views if view.replicas}
-    without_handlers -= {without_shard(each.machine) for each in known_handlers(answers)}
+    views = _serving_groups(answers)
+    without_handlers = {public_name(view.name) for view in views if view.replicas}
+    without_handlers -= {public_name(each.machine) for each in known_handlers(answers)}
     return [
-        view.name for view in views if not view.replicas and without_shard(view.name) not in without_handlers
+        view.name for view in views if not view.replicas and public_name(view.name) not in without_handlers
     ]
 
 
@@ -66,12 +66,16 @@ def handler_warnings(statuses: Sequence[HandlerStatus]) -> Iterator[str]:
             yield f"{subject} has a full backlog, so commands are rejected and timers wait in {', '.join(full)}"
 
 
+def _serving_groups(answers: Iterable[object]) -> list[GroupView]:
+    return [view for view in group_views(answers) if not view.listed.retired]
+
+
 def _by_handler(statuses: Sequence[HandlerStatus]) -> Iterator[tuple[str, list[HandlerStatus]]]:
     return ((subject, list(shards)) for subject, shards in groupby(statuses, _subject))
 
 
 def _subject(status: HandlerStatus) -> str:
-    return f"handler {status.name} of {without_shard(status.machine)}"
+    return f"handler {status.name} of {public_name(status.machine)}"
 
 
 def _events(count: int) -> str:

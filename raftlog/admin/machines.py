@@ -13,6 +13,7 @@ from raftlog.admin.values import AddedMachine
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
+from raftlog.core.split import is_layout_name, public_name
 from raftlog.machine.naming import MachineFlag, default_name
 
 _CHECK = "raftlog machine list"
@@ -38,6 +39,8 @@ class MachineRow:
     """The number of shards, or 0. A sharded state machine has no single leader, and `group` is its first shard."""
     replicas: int = 0
     """The number of nodes for each group, or 0 if the state machine is on all nodes."""
+    splitting_into: int = 0
+    """The number of shards after the running split, or 0."""
 
 
 async def list_machines(members: Members) -> list[MachineRow]:
@@ -48,6 +51,7 @@ async def list_machines(members: Members) -> list[MachineRow]:
     if leading is None:
         raise Unled("the leader has stopped responding: try again")
     listed = leading.machines or [ListedMachine(name=default_name(view.machine), machine=view.machine)]
+    splitting = {split.name: split.shards for split in leading.splits if split.state == "running"}
     return [
         MachineRow(
             name=without_shard(entry.name),
@@ -60,9 +64,10 @@ async def list_machines(members: Members) -> list[MachineRow]:
             ),
             shards=entry.shards,
             replicas=entry.replicas,
+            splitting_into=splitting.get(without_shard(entry.name), 0),
         )
-        for entry in listed
-        if not entry.shard
+        for entry in sorted(listed, key=lambda entry: not entry.is_first)
+        if not entry.shard and not is_layout_name(entry.name)
     ]
 
 
@@ -181,7 +186,7 @@ async def _silent_replicas(members: Members, name: str) -> list[str]:
         node
         for reply in replies
         for entry in reply.machines
-        if without_shard(entry.name) == name.strip().lower()
+        if public_name(entry.name) == name.strip().lower()
         for node in (entry.nodes if entry.replicas else membership.ids)
     }
     silent = holders - {reply.node_id for reply in replies}

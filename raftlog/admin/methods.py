@@ -12,8 +12,8 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from google.protobuf.message import Message
 
 from raftlog.admin import codec
-from raftlog.admin.values import Joining
-from raftlog.core.ids import ClusterId, GroupId, Index, NodeId
+from raftlog.admin.values import DividedParent, Joining
+from raftlog.core.ids import ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.membership_change import Change
 from raftlog.pb import admin_pb2 as pb
@@ -92,6 +92,31 @@ class AddMachine(NamedTuple):
 
 class RemoveMachine(NamedTuple):
     """The state machine to remove."""
+
+    name: str
+
+
+class SplitMachine(NamedTuple):
+    """The arguments of `SplitDriver.begin`."""
+
+    name: str
+    shards: int
+    replicas: int
+    keep_parents: Micros
+    dry_run: bool
+
+
+class DivideParent(NamedTuple):
+    """A split that has not begun, and the parent on whose state it is tried."""
+
+    name: str
+    shards: int
+    replicas: int
+    group: GroupId
+
+
+class CancelSplit(NamedTuple):
+    """The state machine whose split is cancelled."""
 
     name: str
 
@@ -215,6 +240,21 @@ REMOVE_MACHINE = AdminMethod(
     "RemoveMachine",
     _by_name(RemoveMachine, pb.RemoveMachineRequest),
     _field(GroupId, pb.RemoveMachineReply, "group"),
+    timeout=9.0,
+)
+SPLIT_MACHINE = AdminMethod(
+    "SplitMachine", _by_name(SplitMachine, pb.SplitMachineRequest), _of(codec.SPLIT_STATUS), timeout=9.0
+)
+DIVIDE_PARENT = AdminMethod(
+    "DivideParent",
+    _by_name(DivideParent, pb.DivideParentRequest),
+    _by_name(DividedParent, pb.DivideParentReply),
+    timeout=660.0,  # longer than a fork may run
+)
+CANCEL_SPLIT = AdminMethod(
+    "CancelSplit",
+    _by_name(CancelSplit, pb.CancelSplitRequest),
+    Codec[None](pb.CancelSplitReply, lambda _: pb.CancelSplitReply(), lambda _: None),
     timeout=9.0,
 )
 CHANGE_PLACEMENT = AdminMethod(

@@ -13,9 +13,10 @@ from typing import Protocol
 import msgspec
 
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
-from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
+from raftlog.admin.codec import SPLIT_STATUS, ArchiveStatus, read_placement, read_start
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.admin.handlers import handler_warnings, known_handlers
+from raftlog.admin.values import SplitStatus
 from raftlog.core.ids import META_GROUP
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.text import natural_key
@@ -149,6 +150,9 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
         yield from gap_warnings(archive)
     if (placement := known_placement(answers)) is not None:
         yield from placement.problems()
+    for split in running_splits(answers):
+        if split.problem:
+            yield f"the split of {split.name} waits: {split.problem} (`raftlog docs splitting`)"
     yield from handler_warnings(known_handlers(answers.values()))
     views = group_views(answers.values())
     if views:
@@ -180,6 +184,13 @@ def known_placement(answers: NodeStatuses) -> PlacementStatus | None:
     """Return the newest placement status, or None if the cluster uses no placement or has no leader."""
     statuses = (read_placement(answer) for answer in answers.values() if isinstance(answer, StatusReply))
     return max(filter(None, statuses), key=lambda status: status.list_changes, default=None)
+
+
+def running_splits(answers: NodeStatuses) -> list[SplitStatus]:
+    """Return the unfinished splits, according to the node with the newest group list."""
+    replies = (answer for answer in answers.values() if isinstance(answer, StatusReply))
+    newest = max(replies, key=lambda reply: reply.list_changes, default=StatusReply())
+    return [SPLIT_STATUS.read(split) for split in newest.splits if split.state == "running"]
 
 
 def known_archives(answers: NodeStatuses) -> list[ArchiveStatus]:
@@ -487,6 +498,7 @@ def _machine_value(view: GroupView, first: GroupView) -> dict[str, object]:
         "absent": [node.name for node in view.absent],
         "pending_change": (view.replicas and view.pending_change(first.newest)) or None,
         **(_placement_value(view, first) if view.listed.replicas else {}),
+        **({"retired": True} if view.listed.retired else {}),
     }
 
 

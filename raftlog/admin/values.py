@@ -9,9 +9,11 @@ from typing import TypeAlias
 import msgspec
 
 from raftlog.core.digests import Origin
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import MembershipAt
 from raftlog.core.ready import ChangeRefused, Proposed
+from raftlog.core.split import Split
 from raftlog.core.status import StatesCompared
 
 
@@ -49,6 +51,71 @@ class AddedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """The node's release of each dependency that must be the same on all nodes, by name."""
     spec: str = ""
     """The `module:Class` from which the node loaded the class."""
+
+
+class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The progress of a split. A cancelled split has only a name and a problem."""
+
+    name: str
+    state: str
+    """`planned`, `running`, `finished` or `cancelled`."""
+    first_parent: int = 0
+    parents: int = 0
+    first_child: int = 0
+    shards: int = 0
+    replicas: int = 0
+    done: int = 0
+    """The number of parents whose children serve."""
+    paused: str = ""
+    """The name of the parent that is being divided."""
+    problem: str = ""
+    """Why the split waits, or was cancelled."""
+    list_changes: int = 0
+
+    @classmethod
+    def of(cls, split: Split, listed: GroupList, *, has_begun: bool = True) -> "SplitStatus":
+        """Summarize a split's record."""
+        return cls(
+            name=split.name,
+            state="finished" if split.finished_at else "running" if has_begun else "planned",
+            first_parent=split.first_parent,
+            parents=split.old_shards or 1,
+            first_child=split.first_child,
+            shards=split.shards,
+            replicas=split.replicas,
+            done=len(split.seals),
+            paused=listed.name_of(split.parents[len(split.seals)]) if split.attempt else "",
+            problem=split.problem,
+            list_changes=listed.changes,
+        )
+
+    @classmethod
+    def all_of(cls, listed: GroupList) -> tuple["SplitStatus", ...]:
+        """Summarize the running, finished and cancelled splits of a cluster."""
+        return (
+            *(cls.of(split, listed) for split in listed.splits),
+            *(cls(name=name, state="cancelled", problem=reason) for name, reason in listed.cancelled_splits),
+        )
+
+    @property
+    def progress(self) -> str:
+        """A sentence about a running split."""
+        paused = f"; calls to {self.paused} wait" if self.paused else ""
+        serving = self.done * self.shards // self.parents
+        return f"{self.name} is being split: {serving} of {self.shards} new shards serve{paused}"
+
+
+class DividedParent(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of dividing a copy of one parent's state, as a dry run of a split."""
+
+    name: str
+    shards: tuple[int, ...] = ()
+    sizes: tuple[int, ...] = ()
+    """The bytes of each child's first snapshot, in the order of `shards`."""
+    seconds: float = 0.0
+    problem: str = ""
+    """Why the state cannot be divided."""
+    warnings: tuple[str, ...] = ()
 
 
 class LeaderAt(msgspec.Struct, frozen=True):

@@ -141,6 +141,18 @@ class MachineDirectory(msgspec.Struct, frozen=True):
             )
         raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
 
+    @property
+    def all_groups(self) -> tuple[ServedMachine, ...]:
+        """The groups of all layouts, by id."""
+        return tuple(sorted(self.machines + self.other_layouts, key=attrgetter("group")))
+
+    def groups_in_all_layouts(self, name: str) -> list[ServedMachine]:
+        """Like `groups_named`, but a state machine's name also selects the parents and children of its splits."""
+        wanted = name.strip().lower()
+        return [each for each in self.all_groups if public_name(each.name) == wanted] or self.groups_named(
+            name
+        )
+
     def of_group(self, group: GroupId) -> ServedMachine | None:
         """Return the state machine of a group, or None if the group does not exist."""
         for machines in (self.machines, self.other_layouts):

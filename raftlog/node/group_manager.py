@@ -167,6 +167,13 @@ class GroupManager:
             )
         return self._directory
 
+    @property
+    def all_groups(self) -> tuple[ServedMachine, ...]:
+        """Every group as operators see it. Group 0 has its class even after a split, because nodes start with it."""
+        return self._served(
+            META_GROUP, self.first_machine.name, self.first_machine.machine
+        ), *self.directory.all_groups[1:]
+
     def _served(self, group: GroupId, name: str, machine: str) -> ServedMachine:
         machine_class = self.class_of(group)
         if (replica := self._replicas.get(group)) is not None:

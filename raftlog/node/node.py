@@ -969,7 +969,7 @@ class Node:
         return NodeMeasures(
             counts=self.counts,
             groups=[self._replicas[group].measures() for group in self.groups()],
-            machines=self.machines.directory.machines,
+            machines=self.machines.all_groups,
             syncs=self.writer.syncs,
             unwritten=self.writer.unwritten_bytes,
             log_bytes=self.wal.size,

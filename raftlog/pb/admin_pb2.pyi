@@ -642,6 +642,8 @@ class ListedMachine(_message.Message):
     REPLICAS_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     WANTED_FIELD_NUMBER: _builtins.int
+    RETIRED_FIELD_NUMBER: _builtins.int
+    IS_FIRST_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     name: _builtins.str
     """the name that clients and operators use"""
@@ -654,6 +656,10 @@ class ListedMachine(_message.Message):
     """0: the state machine is not sharded. The name of a shard is NAME.SHARD"""
     replicas: _builtins.int
     """0: the group is on all nodes"""
+    retired: _builtins.bool
+    """a split has passed the group's keys to new shards"""
+    is_first: _builtins.bool
+    """the shard descends from group 0's state machine"""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the voters of a placed group when its last move finished"""
@@ -674,14 +680,213 @@ class ListedMachine(_message.Message):
         replicas: _builtins.int = ...,
         nodes: _abc.Iterable[_builtins.int] | None = ...,
         wanted: _abc.Iterable[_builtins.int] | None = ...,
+        retired: _builtins.bool = ...,
+        is_first: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "machine", b"machine", "name", b"name", "nodes", b"nodes", "replicas", b"replicas", "shard", b"shard", "shards", b"shards", "spec", b"spec", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "is_first", b"is_first", "machine", b"machine", "name", b"name", "nodes", b"nodes", "replicas", b"replicas", "retired", b"retired", "shard", b"shard", "shards", b"shards", "spec", b"spec", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListedMachine: _TypeAlias = ListedMachine  # noqa: Y015
+
+@_typing.final
+class SplitMachineRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    KEEP_PARENTS_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    shards: _builtins.int
+    replicas: _builtins.int
+    """0: as many as before or, for a state machine on all nodes, 3"""
+    keep_parents: _builtins.int
+    """microseconds"""
+    dry_run: _builtins.bool
+    """only return the split that would begin"""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        shards: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+        keep_parents: _builtins.int = ...,
+        dry_run: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dry_run", b"dry_run", "keep_parents", b"keep_parents", "name", b"name", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SplitMachineRequest: _TypeAlias = SplitMachineRequest  # noqa: Y015
+
+@_typing.final
+class SplitStatus(_message.Message):
+    """The progress of a split (`raftlog docs splitting`). A cancelled split has only `name`, `state` and `problem`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    FIRST_PARENT_FIELD_NUMBER: _builtins.int
+    PARENTS_FIELD_NUMBER: _builtins.int
+    FIRST_CHILD_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    PAUSED_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    LIST_CHANGES_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    state: _builtins.str
+    """planned, running, finished or cancelled"""
+    first_parent: _builtins.int
+    """a group"""
+    parents: _builtins.int
+    first_child: _builtins.int
+    """a group"""
+    shards: _builtins.int
+    replicas: _builtins.int
+    done: _builtins.int
+    """the number of parents whose children serve"""
+    paused: _builtins.str
+    """the name of the parent that is being divided"""
+    problem: _builtins.str
+    """why the split waits, or was cancelled"""
+    list_changes: _builtins.int
+    """the version of the list of groups"""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        state: _builtins.str = ...,
+        first_parent: _builtins.int = ...,
+        parents: _builtins.int = ...,
+        first_child: _builtins.int = ...,
+        shards: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+        done: _builtins.int = ...,
+        paused: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        list_changes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "first_child", b"first_child", "first_parent", b"first_parent", "list_changes", b"list_changes", "name", b"name", "parents", b"parents", "paused", b"paused", "problem", b"problem", "replicas", b"replicas", "shards", b"shards", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SplitStatus: _TypeAlias = SplitStatus  # noqa: Y015
+
+@_typing.final
+class DivideParentRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """as in SplitMachineRequest"""
+    shards: _builtins.int
+    replicas: _builtins.int
+    group: _builtins.int
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        shards: _builtins.int = ...,
+        replicas: _builtins.int = ...,
+        group: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DivideParentRequest: _TypeAlias = DivideParentRequest  # noqa: Y015
+
+@_typing.final
+class DivideParentReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    SIZES_FIELD_NUMBER: _builtins.int
+    SECONDS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    seconds: _builtins.float
+    problem: _builtins.str
+    """why the state cannot be divided"""
+    @_builtins.property
+    def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the children"""
+
+    @_builtins.property
+    def sizes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """bytes, in the order of `shards`"""
+
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        shards: _abc.Iterable[_builtins.int] | None = ...,
+        sizes: _abc.Iterable[_builtins.int] | None = ...,
+        seconds: _builtins.float = ...,
+        problem: _builtins.str = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "problem", b"problem", "seconds", b"seconds", "shards", b"shards", "sizes", b"sizes", "warnings", b"warnings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DivideParentReply: _TypeAlias = DivideParentReply  # noqa: Y015
+
+@_typing.final
+class CancelSplitRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelSplitRequest: _TypeAlias = CancelSplitRequest  # noqa: Y015
+
+@_typing.final
+class CancelSplitReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelSplitReply: _TypeAlias = CancelSplitReply  # noqa: Y015
 
 @_typing.final
 class PlacementChange(_message.Message):
@@ -1193,6 +1398,8 @@ class StatusReply(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     DISCONNECTED_FIELD_NUMBER: _builtins.int
     HANDLERS_FIELD_NUMBER: _builtins.int
+    SPLITS_FIELD_NUMBER: _builtins.int
+    LIST_CHANGES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1219,6 +1426,8 @@ class StatusReply(_message.Message):
     """From a waiting node: a cluster that looks for one of its members at this node's address, so the node was wiped."""
     waits_for: _builtins.str
     """from a waiting node that tries to form or join a cluster by itself: why it has not yet"""
+    list_changes: _builtins.int
+    """the version of the list of groups; higher is newer"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___GroupStatus]: ...
     @_builtins.property
@@ -1275,6 +1484,8 @@ class StatusReply(_message.Message):
     def handlers(self) -> _containers.RepeatedCompositeFieldContainer[Global___HandlerStatus]:
         """for each of this node's replicas, the handlers of its events"""
 
+    @_builtins.property
+    def splits(self) -> _containers.RepeatedCompositeFieldContainer[Global___SplitStatus]: ...
     def __init__(
         self,
         *,
@@ -1309,10 +1520,12 @@ class StatusReply(_message.Message):
         waits_for: _builtins.str = ...,
         disconnected: _abc.Iterable[_builtins.int] | None = ...,
         handlers: _abc.Iterable[Global___HandlerStatus] | None = ...,
+        splits: _abc.Iterable[Global___SplitStatus] | None = ...,
+        list_changes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015

@@ -4,6 +4,7 @@
 from and to bytes. `grpc.port` registers the methods with gRPC.
 """
 
+import asyncio
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -22,6 +23,7 @@ from raftlog.admin.values import (
     ArchiveReport,
     ArchiveResponse,
     ComparisonProgress,
+    DividedParent,
     Invitation,
     Joining,
     LeaderAt,
@@ -31,6 +33,7 @@ from raftlog.admin.values import (
     NewLeader,
     RunningClass,
     SnapshotProgress,
+    SplitStatus,
 )
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
@@ -54,6 +57,7 @@ from raftlog.server.archive_service import ArchiveService
 from raftlog.server.build_info import runtime_versions
 from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
+from raftlog.server.split_dry_run import dry_run_parent
 from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.bulk import MAX_PIECE, PieceWanted, SnapshotRequest
@@ -113,7 +117,7 @@ class Administration(Protocol):
 class OperatorService:
     """Executes operators' requests on a node, with one method per call of pb.Admin.
 
-    The service is stateless. Every method raises `CallRefused` if the request is invalid or cannot be executed.
+    Every method raises `CallRefused` if the request is invalid or cannot be executed.
     """
 
     def __init__(
@@ -122,6 +126,8 @@ class OperatorService:
         """Create the service. `read_piece` reads part of a snapshot, subject to the node's rate limit."""
         self._server = server
         self._read_piece = read_piece
+        self._dividing = asyncio.Lock()
+        """Held during the dry run of a split, which needs memory for several copies of a state."""
 
     # -- available before the node is initialised
 
@@ -215,7 +221,7 @@ class OperatorService:
         node = self._node()
         directory = node.machines.directory
         try:
-            chosen = directory.groups_named(machine) if machine else directory.machines
+            chosen = directory.groups_in_all_layouts(machine) if machine else directory.all_groups
         except NoSuchMachine as error:
             raise CallRefused(Code.NOT_FOUND, str(error)) from None
         return [
@@ -277,6 +283,33 @@ class OperatorService:
         """Remove a state machine with all its data, and return the id of its former group."""
         with _translate_machine_errors():
             return await self._node().machines.remove(name)
+
+    async def split_machine(
+        self, name: str, shards: int, *, replicas: int, keep_parents: Micros, dry_run: bool
+    ) -> SplitStatus:
+        """Begin a split, or return the existing split into this number of shards. See `SplitDriver.begin`."""
+        node = self._node()
+        with _translate_machine_errors():
+            split = await node.splits.begin(
+                name, shards, replicas=replicas, keep_parents=keep_parents, dry_run=dry_run
+            )
+            # A node that has forwarded the command may not have applied it yet.
+            listed = node.machines.listed if dry_run else await node.machines.changeable_list()
+        return SplitStatus.of(split, listed, has_begun=not dry_run or split in listed.splits)
+
+    async def divide_parent(self, name: str, shards: int, *, replicas: int, group: GroupId) -> DividedParent:
+        """Try a split on a copy of one parent's state."""
+        async with self._dividing:
+            with _translate_machine_errors():
+                split = await self._node().splits.begin(name, shards, replicas=replicas, dry_run=True)
+            if group not in split.parents[len(split.seals) :]:
+                raise CallRefused(Code.FAILED_PRECONDITION, f"group {group} has no keys of {name}: try again")
+            return await dry_run_parent(self._node(group).replica(group), split)
+
+    async def cancel_split(self, name: str) -> None:
+        """Cancel a split none of whose children have started."""
+        with _translate_machine_errors():
+            await self._node().splits.cancel(name)
 
     async def change_placement(self, change: PlacementChange) -> PlacementStatus:
         """Change how replicas are placed, and return the resulting plan."""

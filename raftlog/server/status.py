@@ -8,9 +8,10 @@ import msgspec
 
 from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
-from raftlog.admin.values import ArchiveStatus, StartProgress, TakenSnapshot
+from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, TakenSnapshot
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
+from raftlog.core.split import replacing_split
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
@@ -101,6 +102,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     listed: GroupList = NO_GROUPS
     placement: PlacementStatus | None = None
     handlers: tuple[HandlerStatus, ...] = ()
+    splits: tuple[SplitStatus, ...] = ()
 
 
 def node_status(
@@ -146,7 +148,7 @@ def node_status(
         client_address=advertised,
         http_url=http_url,
         machine=options.machine.name,
-        machines=() if node is None else node.machines.directory.machines,
+        machines=() if node is None else node.machines.all_groups,
         groups=groups,
         impairments=(*starting, *impairments(context, node, advertised, not_joined)),
         serving=node is not None and node.serving,
@@ -170,6 +172,7 @@ def node_status(
         listed=NO_GROUPS if node is None else node.machines.listed,
         placement=None if node is None else node.placer.status,
         handlers=() if measures is None else tuple(_handlers(measures)),
+        splits=() if node is None else SplitStatus.all_of(node.machines.listed),
     )
 
 
@@ -261,6 +264,7 @@ def status_reply(status: NodeStatus) -> pb.StatusReply:
         group.why_not_counted = status.uncounted.get(GroupId(group.group), "")
     reply.why_not_ready = status.why_not_ready  # present even if empty
     reply.machines.extend(machine_message(machine, status.listed) for machine in status.machines)
+    reply.list_changes = status.listed.changes
     reply.can.MergeFrom(versions_message(status.can, status.calls))
     reply.runtime.update(status.runtime)
     if status.restored is not None:
@@ -279,6 +283,8 @@ def machine_message(machine: ServedMachine, listed: GroupList) -> pb.ListedMachi
         spec=machine.spec,
         shard=machine.shard,
         shards=machine.shards,
+        retired=replacing_split(listed.splits, machine.group) is not None,
+        is_first=machine.is_first,
     )
     if (placement := listed.placement_of(machine.group)) is not None:
         message.replicas = placement.replicas

@@ -4,10 +4,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.codec import read_member, read_placement, read_versions
-from raftlog.core.group_list import without_shard
+from raftlog.admin.codec import SPLIT_STATUS, read_member, read_placement, read_versions
+from raftlog.admin.values import SplitStatus
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
+from raftlog.core.split import public_name
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.aliases import former_keywords
 from raftlog.util.picklable_error import Portable
@@ -70,6 +71,8 @@ class MembersView:
     has_placed_groups: bool = False
     placement: PlacementStatus | None = None
     """None if the cluster uses no placement, or while a new leader polls the nodes."""
+    splits: tuple[SplitStatus, ...] = ()
+    list_changes: int = 0
 
     @classmethod
     def of(cls, address: str, status: StatusReply, of_group: GroupId = META_GROUP) -> "MembersView | None":
@@ -94,15 +97,18 @@ class MembersView:
             preferred=NodeId(group.preferred) or None,
             has_placed_groups=any(machine.replicas for machine in status.machines),
             placement=read_placement(status),
+            splits=tuple(map(SPLIT_STATUS.read, status.splits)),
+            list_changes=status.list_changes,
             further=tuple(
                 FurtherMachine(
                     group=GroupId(machine.group),
-                    name=without_shard(machine.name),
+                    name=public_name(machine.name),
                     machine=machine.machine,
                     spec=machine.spec,
                     version=versions.get(machine.group, 0),
                 )
                 for machine in status.machines[1:]
+                if not machine.is_first
             ),
         )
 

@@ -15,6 +15,7 @@ from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.client.blocking import BlockingClient
 from raftlog.core.group_list import without_shard
+from raftlog.core.split import public_name
 from raftlog.machine.method import Method
 from raftlog.machine.outbox import HandlerStatus, Outbox
 from raftlog.machine.state_machine import OUTBOX
@@ -85,7 +86,7 @@ def remove(invocation: Invocation, name: str) -> None:
     if not named:
         _require_all_groups(unreported)
         raise CommandFailed(f"there is no handler {name!r}: see `raftlog handlers list`")
-    if len(machines := sorted({without_shard(each.machine) for each in named})) > 1:
+    if len(machines := sorted({public_name(each.machine) for each in named})) > 1:
         raise CommandFailed(f"{' and '.join(machines)} have a handler {name}: choose with --machine")
     dropped = (
         _call_each(invocation, named, Outbox.remove, name)
@@ -127,7 +128,7 @@ def _statuses(invocation: Invocation) -> tuple[list[HandlerStatus], list[str]]:
         raise CommandFailed(f"there is no state machine {name!r}: see `raftlog machine list`")
 
     def is_selected(group: str) -> bool:
-        return name in ("", None, group, without_shard(group))
+        return name in ("", None, group, without_shard(group), public_name(group))
 
     statuses = [each for each in known_handlers(replies) if is_selected(each.machine)]
     return statuses, list(filter(is_selected, unreported_groups(replies)))

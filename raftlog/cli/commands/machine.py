@@ -1,26 +1,36 @@
-"""`raftlog machine`: lists, adds and removes the state machines of a running cluster."""
+"""`raftlog machine`: lists, adds, splits and removes the state machines of a running cluster."""
 
 import sys
+from collections.abc import Iterator
 from dataclasses import asdict
 
 import click
+from msgspec import to_builtins
+from rich.progress import MofNCompleteColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
+from raftlog.admin import Operator
 from raftlog.admin.machines import MachineRow, add_machine, list_machines, remove_machine, wait_for_archives
 from raftlog.admin.members import Members
+from raftlog.admin.splits import PATIENCE, SplitPlan, cancel_split, plan_split, run_split
+from raftlog.admin.values import SplitStatus
+from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.cli.terminal import print_note, spinner
-from raftlog.core.group_list import MAX_SHARDS
+from raftlog.cli.output import show
+from raftlog.cli.parameters import TIMEOUT, Seconds
+from raftlog.cli.terminal import print_note, progress, spinner
+from raftlog.core.group_list import MAX_SHARDS, shard_name
 from raftlog.machine.naming import MachineFlag
 from raftlog.util.text import printable
+from raftlog.util.units import format_duration, format_size
 
 _COLUMNS = ("machine", "group", "class", "leader", "runs on")
 
 
 @click.group("machine")
 def command() -> None:
-    """List, add and remove the state machines of a running cluster. Each has its own log and leader.
+    """List, add, split and remove the state machines of a running cluster. Each has its own log and leader.
 
     Name the nodes with --node, --dir or RAFTLOG_NODES. One reachable node is enough.
     """
@@ -41,13 +51,20 @@ def list_(invocation: Invocation) -> None:
             (f"{row.replicas} of " if row.replicas and row.shards else "") + ", ".join(row.runs_on),
         )
         table.add_row(*(Text(printable(cell)) for cell in cells))
-    invocation.report({"machines": list(map(_as_json, rows))}, table)
+    invocation.report(
+        {"machines": list(map(_as_json, rows))},
+        table,
+        *(
+            f"{row.name} is being split into {row.splitting_into} shards"
+            for row in rows
+            if row.splitting_into
+        ),
+    )
 
 
 def _as_json(row: MachineRow) -> dict[str, object]:
-    return {
-        key: value for key, value in asdict(row).items() if row.replicas or key not in ("shards", "replicas")
-    }
+    is_shown = {"shards": row.replicas, "replicas": row.replicas, "splitting_into": row.splitting_into}
+    return {key: value for key, value in asdict(row).items() if is_shown.get(key, True)}
 
 
 @command.command("add")
@@ -55,7 +72,7 @@ def _as_json(row: MachineRow) -> dict[str, object]:
 @click.option(
     "--shards",
     type=click.IntRange(1, MAX_SHARDS),
-    help="Split the state machine into this many shards. The number cannot change later.",
+    help="Split the state machine into this many shards. `machine split` can multiply them later.",
 )
 @click.option(
     "--replicas",
@@ -92,6 +109,155 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
         invocation.report({**value, "shards": shards}, f"{added.name} runs, with {shards} shards")
     else:
         invocation.report(value, f"{added.name} runs, as group {added.group}")
+
+
+@command.command("split")
+@click.argument("name")
+@click.option(
+    "--shards", type=click.IntRange(2, MAX_SHARDS), help="The new number of shards, a multiple of the old."
+)
+@click.option(
+    "--replicas",
+    type=click.IntRange(1, 99),
+    help="Store each shard on this many nodes, if the state machine is on all nodes so far.  [default: 3]",
+)
+@click.option(
+    "--keep-parents",
+    type=Seconds(0, 1e9),
+    default="24h",
+    show_default=True,
+    help="How long subscribers can still read the events from before the split.",
+)
+@click.option(
+    "--patience",
+    type=TIMEOUT,
+    default=PATIENCE,
+    show_default=True,
+    help="Seconds to wait while the split has a problem, or the cluster has no leader.",
+)
+@click.option("--dry-run", is_flag=True, help="Only divide a copy of the state, and show the plan.")
+@click.option("--cancel", is_flag=True, help="Cancel the running split, unless new shards already serve.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.pass_obj
+def split(
+    invocation: Invocation,
+    /,
+    name: str,
+    shards: int | None,
+    replicas: int | None,
+    keep_parents: float,
+    patience: float,
+    dry_run: bool,
+    cancel: bool,
+    yes: bool,
+) -> None:
+    """Shard a state machine, or multiply its shards, while it serves. Shards cannot be merged again.
+
+    The command first divides a copy of each present shard (a parent), and shows the plan. Then the cluster splits one
+    parent at a time, whose calls wait meanwhile. The split continues if you stop the command; repeat the command to
+    follow the split again. It needs the admin role. See `raftlog docs splitting`.
+
+    Exit code 1: the split was rejected or cancelled; 3: the split has not finished, and the cluster keeps trying.
+    """
+    if cancel:
+        if shards or replicas or dry_run:
+            raise click.UsageError("--cancel cannot be combined with --shards, --replicas or --dry-run")
+        invocation.run(
+            lambda operator, addresses: cancel_split(
+                Members(operator, addresses), name, timeout=invocation.timeout
+            )
+        )
+        return invocation.report({"name": name, "state": "cancelled"}, f"the split of {name} is cancelled")
+    if shards is None:
+        raise click.UsageError("give the new number of shards with --shards, or --cancel")
+    known: list[str] = []
+    with progress(MofNCompleteColumn(), TimeElapsedColumn()) as bar:
+        task = bar.add_task("dry run: dividing copies of the parents", total=None)
+
+        async def make_plan(operator: Operator, addresses: list[str]) -> SplitPlan:
+            members = Members(operator, addresses)
+            plan = await plan_split(
+                members,
+                name,
+                shards,
+                replicas=replicas or 0,
+                keep_parents=keep_parents,
+                timeout=invocation.timeout,
+                on_progress=lambda done, total: bar.update(task, completed=done, total=total),
+            )
+            known.extend(members.known)  # the node that the user has named may be down by now
+            return plan
+
+        plan = invocation.run(make_plan)
+    value = {
+        **to_builtins(plan.split),
+        "dry_run": to_builtins(plan.parents),
+        "pause_seconds": plan.pause_seconds,
+    }
+    if plan.problem:
+        return invocation.report(value, failed=CommandFailed(f"{plan.problem}; nothing was changed"))
+    if dry_run:
+        return invocation.report(value, *_describe_plan(plan), "dry run: nothing was changed")
+    if not invocation.json and plan.split.state != "finished":
+        show(*_describe_plan(plan))
+    if plan.split.state == "planned" and not yes:
+        if invocation.json or not sys.stdin.isatty():
+            raise click.UsageError("shards cannot be merged again: confirm the split with --yes")
+        click.confirm(f"Split {plan.split.name}? Shards cannot be merged again.", abort=True, err=True)
+    finished = _follow_split(invocation, known, plan, patience)
+    return invocation.report(value | to_builtins(finished), f"{finished.name} has {finished.shards} shards")
+
+
+def _describe_plan(plan: SplitPlan) -> Iterator[object]:
+    status = plan.split
+    if status.state != "planned":
+        yield status.progress if status.state == "running" else f"{status.name} has {status.shards} shards"
+        return
+    table = Table(
+        "parent", "data", "largest child", "children", box=None, pad_edge=False, header_style="bold"
+    )
+    for parent in plan.parents:
+        names = [shard_name(status.name, shard) for shard in parent.shards]
+        children = ", ".join(names if len(names) <= 4 else [*names[:2], "...", names[-1]])
+        cells = parent.name, format_size(sum(parent.sizes)), format_size(max(parent.sizes)), children
+        table.add_row(*(Text(printable(cell)) for cell in cells))
+    yield table
+    yield f"{status.name} will have {status.shards} shards; replicas of each: {status.replicas}"
+    yield f"the calls of one parent at a time wait for about {plan.pause_seconds:,.0f} s, and longer on busy nodes"
+    if status.first_parent:  # group 0 is never removed
+        yield f"events from before the split stay readable for {format_duration(plan.request.keep_parents / 1e6)}"
+    yield from (f"warning: {warning}" for warning in plan.warnings)
+
+
+def _follow_split(
+    invocation: Invocation, addresses: list[str], plan: SplitPlan, patience: float
+) -> SplitStatus:
+    with progress(MofNCompleteColumn(), TimeElapsedColumn()) as bar:
+        task, last = bar.add_task("splitting", total=plan.split.parents), ""
+
+        def show_status(status: SplitStatus) -> None:
+            nonlocal last
+            description = f"dividing {status.paused}" if status.paused else "splitting"
+            bar.update(task, completed=status.done, description=description)
+            if status.problem not in ("", last):
+                last = status.problem
+                print_note(f"still waiting: {status.problem}", bar)
+
+        try:
+            return invocation.run(
+                lambda operator, _: run_split(
+                    Members(operator, addresses),
+                    plan,
+                    timeout=invocation.timeout,
+                    patience=patience,
+                    on_status=show_status,
+                )
+            )
+        except KeyboardInterrupt:
+            print_note(
+                "a split that has begun continues: repeat the command to follow it, or use --cancel", bar
+            )
+            raise
 
 
 @command.command("remove")

@@ -23,6 +23,7 @@ from raftlog.cli.placement_progress import MoveProgress
 from raftlog.cli.terminal import progress
 from raftlog.core.group_list import without_shard
 from raftlog.core.placement import PlacementChange
+from raftlog.core.split import public_name
 from raftlog.machine.shard_key import shard_of_key
 from raftlog.node.placement.status import MoveStatus, PlacementStatus
 from raftlog.util.text import printable
@@ -78,6 +79,7 @@ def explain(invocation: Invocation, name: str) -> None:
     name = name.strip().lower()
     views = _placed_groups(answers, without_shard(name))
     if (view := next((view for view in views if view.name == name), None)) is None:
+        views = [view for view in views if without_shard(view.name) == without_shard(name)] or views
         names = views[0].name if len(views) == 1 else f"one of {views[0].name} to {views[-1].name}"
         raise CommandFailed(f"{name!r} is not the name of one replicated group: name {names}")
     _report_group(invocation, answers, view)
@@ -94,12 +96,16 @@ def locate(invocation: Invocation, key: str, machine: str | None) -> None:
     """
     answers = invocation.run(cluster_statuses)
     views = _placed_groups(answers, None if machine is None else machine.strip().lower())
+    views = [view for view in views if not view.listed.retired] or views
     if machine is None:
         views = [view for view in views if view.listed.shards] or views
-    if len(names := sorted({without_shard(view.name) for view in views})) > 1:
+    if len(names := sorted({public_name(view.name) for view in views})) > 1:
         raise CommandFailed(f"name the state machine with --machine: one of {', '.join(names)}")
-    shard = shard_of_key(os.fsencode(key), views[0].listed.shards or 1)
-    _report_group(invocation, answers, next(view for view in views if view.listed.shard == shard))
+    # During a split, the groups differ in their number of shards.
+    for view in views:
+        if view.listed.shard == shard_of_key(os.fsencode(key), view.listed.shards or 1):
+            return _report_group(invocation, answers, view)
+    raise CommandFailed(f"no shard of {machine} has this key: use --machine {names[0]}")
 
 
 @command.command("move")
@@ -187,7 +193,7 @@ def undrain(invocation: Invocation, names: tuple[str, ...], dry_run: bool) -> No
 @_dry_run_option
 @click.pass_obj
 def replicas(invocation: Invocation, name: str, count: int, dry_run: bool) -> None:
-    """Change the number of replicas of a placed state machine."""
+    """Change the number of replicas of a state machine. A state machine on all nodes becomes placed."""
     _change(invocation, PlacementChange(machine=name.strip().lower(), replicas=count, dry_run=dry_run))
 
 
@@ -272,9 +278,11 @@ def _placed_groups(answers: NodeStatuses, machine: str | None) -> list[GroupView
     if not (views := group_views(answers.values())):
         raise CommandFailed(cluster_problem(answers) or "no node runs a state machine")
     placed = [view for view in views if view.listed.replicas]
-    if chosen := [view for view in placed if machine in (None, without_shard(view.name))]:
+    if chosen := [
+        view for view in placed if machine in (None, without_shard(view.name), public_name(view.name))
+    ]:
         return chosen
-    names = ", ".join(dict.fromkeys(without_shard(view.name) for view in placed))
+    names = ", ".join(dict.fromkeys(public_name(view.name) for view in placed))
     raise CommandFailed(
         f"the cluster has no placed state machine{'' if machine is None else f' {machine!r}'}; those that were added "
         f"with --replicas or --shards are: {names or 'none'}"

@@ -31,6 +31,7 @@ from raftlog.admin.status import (
     machine_values,
     member_addresses,
     node_values,
+    running_splits,
 )
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
@@ -100,7 +101,7 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     for each node. With several state machines there are also
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
     `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
-    `raftlog handlers list`.
+    `raftlog handlers list`. `splits` has the progress of running splits.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:
@@ -195,6 +196,7 @@ def as_document(answers: NodeStatuses) -> dict[str, object]:
         "machines": machines,
         "archives": archives,
         "placement": placement and placement.as_json(),
+        "splits": msgspec.to_builtins(running_splits(answers)),
         "handlers": msgspec.to_builtins(known_handlers(answers.values())),
     }
     return {"nodes": list(node_values(answers)), **{name: rows for name, rows in further.items() if rows}}
@@ -212,6 +214,7 @@ def as_table(answers: NodeStatuses) -> RenderableType:
     lines = [
         *_direct_links(nodes),
         *moves,
+        *(split.progress for split in running_splits(answers)),
         *map(describe_archive, known_archives(answers)),
         *describe_handlers(known_handlers(answers.values())),
         *_problems(answers),
@@ -268,7 +271,7 @@ def _machine_table(machines: Sequence[Mapping[str, Any]]) -> Table:
         {
             **machine,
             "machine": machine["name"],
-            "class": machine["machine"],
+            "class": _class_cell(machine),
             "leader": machine["leader"] or "none",
             "error": not machine["healthy"],
             **{f"lag {node}": lag for node, lag in machine["lag"].items()},
@@ -282,6 +285,12 @@ def _machine_table(machines: Sequence[Mapping[str, Any]]) -> Table:
     if any("nodes" in machine for machine in machines):
         return _table((*_MACHINE_COLUMNS, "lag", "nodes"), rows)
     return _table((*_MACHINE_COLUMNS, *(f"lag {node}" for node in machines[0]["lag"])), rows)
+
+
+def _class_cell(machine: Mapping[str, Any]) -> object:
+    if not machine.get("retired"):
+        return machine["machine"]
+    return "(old events)" if machine["group"] else "(list of groups)"
 
 
 def _table(columns: Sequence[str], rows: Iterable[Mapping[str, object]]) -> Table:

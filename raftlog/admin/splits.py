@@ -1,0 +1,218 @@
+"""Plans, begins, follows and cancels the split of a state machine (`raftlog machine split`).
+
+The cluster drives a split by itself, so a caller that stops waiting changes nothing.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from raftlog.admin import Forbidden, Operator, Refused, Unreachable, methods
+from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
+from raftlog.admin.values import DividedParent, SplitStatus
+from raftlog.core.ids import GroupId
+from raftlog.core.split import KEEP_PARENTS
+
+KEEP_PARENTS_SECONDS = KEEP_PARENTS / 1e6
+PATIENCE = 120.0
+"""The default seconds for which a caller waits for a split that has a problem, or for a cluster without a leader."""
+_CHECK = "raftlog status"
+_POLL_SECONDS = 0.2
+_PROBE_SECONDS = 5.0
+_HANDOVER_SECONDS = 1.0
+"""About how long the seal, the children's start and their elections take together."""
+
+
+@dataclass(frozen=True, slots=True)
+class SplitPlan:
+    """A split, and the dry run of each parent. A split that has already begun gets no dry run."""
+
+    request: methods.SplitMachine
+    split: SplitStatus
+    parents: tuple[DividedParent, ...] = ()
+
+    @property
+    def problem(self) -> str:
+        """Why the split must not begin, or ""."""
+        return next(
+            (f"{each.name} cannot be divided: {each.problem}" for each in self.parents if each.problem), ""
+        )
+
+    @property
+    def warnings(self) -> list[str]:
+        return list(dict.fromkeys(warning for parent in self.parents for warning in parent.warnings))
+
+    @property
+    def pause_seconds(self) -> float:
+        """An estimate of the longest time for which a key's calls wait. Busy nodes take longer."""
+        return max((parent.seconds + _HANDOVER_SECONDS for parent in self.parents), default=0.0)
+
+
+async def split_machine(
+    members: Members,
+    name: str,
+    shards: int,
+    *,
+    replicas: int = 0,
+    keep_parents: float = KEEP_PARENTS_SECONDS,
+    timeout: float = 30.0,
+    patience: float = PATIENCE,
+    on_status: Callable[[SplitStatus], None] = lambda status: None,
+) -> SplitStatus:
+    """Split a state machine into `shards` after a dry run, and wait until the split has finished.
+
+    The call is idempotent: a repeated call waits for the same split.
+
+    Args:
+        replicas: the number of nodes for each shard, if the state machine is not placed yet. The default is 3.
+        keep_parents: the seconds for which subscribers can still read the events from before the split.
+        timeout: the seconds for which each request is retried.
+        patience: the seconds to wait while the split has a problem, or the cluster has no leader.
+        on_status: called with the progress at each poll.
+
+    Raises:
+        ChangeNotDone: the state machine cannot be split, or the split was cancelled.
+        ChangeUnknown: a timeout expired. A split that has begun continues.
+        Unreachable, Unled, Forbidden: `Members.view` found no leader, or the caller lacks the admin role.
+
+    Example:
+        async with Operator() as operator:
+            await split_machine(Members(operator, ["127.0.0.1:7001"]), "carts", 12)
+    """
+    plan = await plan_split(
+        members, name, shards, replicas=replicas, keep_parents=keep_parents, timeout=timeout
+    )
+    return await run_split(members, plan, timeout=timeout, patience=patience, on_status=on_status)
+
+
+async def plan_split(
+    members: Members,
+    name: str,
+    shards: int,
+    *,
+    replicas: int = 0,
+    keep_parents: float = KEEP_PARENTS_SECONDS,
+    timeout: float = 30.0,
+    on_progress: Callable[[int, int], None] = lambda done, total: None,
+) -> SplitPlan:
+    """Divide a copy of each parent's state, up to the first problem, and change nothing. See `split_machine`."""
+    if reason := (await members.wait_for_leader()).membership.versions.why_no_splits():
+        raise ChangeNotDone(reason)
+    request = methods.SplitMachine(
+        name.strip().lower(), shards, replicas, round(keep_parents * 1e6), dry_run=False
+    )
+    split, parents = await _send(members, request._replace(dry_run=True), timeout), list[DividedParent]()
+    for number in range(split.parents if split.state == "planned" else 0):
+        on_progress(number, split.parents)
+        wanted = methods.DivideParent(request.name, shards, replicas, GroupId(split.first_parent + number))
+        parents.append(await _divide(members, wanted, timeout))
+        if parents[-1].problem:
+            break
+    return SplitPlan(request, split, tuple(parents))
+
+
+async def run_split(
+    members: Members,
+    plan: SplitPlan,
+    *,
+    timeout: float = 30.0,
+    patience: float = PATIENCE,
+    on_status: Callable[[SplitStatus], None] = lambda status: None,
+) -> SplitStatus:
+    """Begin a planned split unless it has begun, and wait until it has finished. See `split_machine`."""
+    if plan.problem:
+        raise ChangeNotDone(f"{plan.problem}; nothing was changed")
+    split = await _send(members, plan.request, timeout) if plan.split.state == "planned" else plan.split
+    now, asked = asyncio.get_running_loop().time, members
+    healthy_at, problem = now(), ""
+    while split.state != "finished":
+        on_status(split)
+        await asyncio.sleep(_POLL_SECONDS)
+        try:
+            view = await asked.view()
+        except (Unreachable, Unled) as error:
+            asked, reason = members, str(error)
+        else:
+            asked = Members(members.operator, [view.address])  # a hung follower would delay every poll
+            done = split.done
+            if view.list_changes >= split.list_changes:  # a new leader may have yet to apply the last step
+                split = _find(view.splits, split)
+            # Each new attempt clears the recorded problem, but only a divided parent shows that it is solved.
+            reason = problem = split.problem or (problem if split.done == done else "")
+        if not reason or split.state == "finished":
+            healthy_at = now()
+        elif now() - healthy_at >= patience:
+            raise ChangeUnknown(
+                f"the split of {split.name} has not finished: {reason}. The cluster keeps trying: repeat the command "
+                f"to wait longer{'' if split.done else ', or give up with --cancel'}"
+            )
+    on_status(split)
+    return split
+
+
+async def cancel_split(members: Members, name: str, *, timeout: float = 30.0) -> None:
+    """Cancel a split none of whose new shards serve. The call is idempotent, and raises like `split_machine`."""
+    if reason := (await members.wait_for_leader()).membership.versions.why_no_splits():
+        raise ChangeNotDone(reason)
+    request = methods.CancelSplit(name.strip().lower())
+    await members.request_from_leader(
+        lambda address: members.operator.call(address, methods.CANCEL_SPLIT, request), timeout, check=_CHECK
+    )
+
+
+async def _send(members: Members, request: methods.SplitMachine, timeout: float) -> SplitStatus:
+    return await members.request_from_leader(
+        lambda address: members.operator.call(address, methods.SPLIT_MACHINE, request), timeout, check=_CHECK
+    )
+
+
+def _find(statuses: tuple[SplitStatus, ...], split: SplitStatus) -> SplitStatus:
+    """Return the newer status of a split. Raises ChangeNotDone if the cluster has dropped the split."""
+    for status in statuses:
+        if status.first_child == split.first_child:
+            return status
+    reasons = (each.problem for each in statuses if (each.name, each.state) == (split.name, "cancelled"))
+    raise ChangeNotDone(
+        f"the split of {split.name} was cancelled: {next(reasons, 'see `raftlog machine list`')}"
+    )
+
+
+async def _divide(members: Members, request: methods.DivideParent, timeout: float) -> DividedParent:
+    """Make the dry run of one parent on any of its healthy replicas, preferably on a follower."""
+    reason, rejected = "none of its replicas runs and has caught up: see `raftlog status`", set[int]()
+    now, deadline = asyncio.get_running_loop().time, None
+    while deadline is None or now() < deadline:
+        replicas = [
+            each for view in await members.groups() if view.group == request.group for each in view.replicas
+        ]
+        for node, status in sorted(replicas, key=lambda replica: replica.status.role == "leader"):
+            if status.why_not_counted or node.node_id in rejected:
+                continue
+            try:
+                return await _divide_at(members.operator, node.client_address, request)
+            except Forbidden:
+                raise
+            except Unreachable as error:
+                reason = str(error)
+            except Refused as error:
+                reason = str(error)
+                rejected.add(node.node_id)
+        if replicas and all(node.node_id in rejected for node, _ in replicas):
+            break
+        deadline = deadline or now() + timeout
+        await asyncio.sleep(_POLL_SECONDS)
+    raise ChangeNotDone(
+        f"the dry run of {request.name} (group {request.group}) is not possible, so nothing was changed: {reason}"
+    )
+
+
+async def _divide_at(operator: Operator, address: str, request: methods.DivideParent) -> DividedParent:
+    """Wait for a dry run, which may take minutes, for as long as the node responds to other requests."""
+    dividing = asyncio.ensure_future(operator.call(address, methods.DIVIDE_PARENT, request))
+    try:
+        while not (await asyncio.wait([dividing], timeout=_PROBE_SECONDS))[0]:
+            await operator.status(address, timeout=2 * _PROBE_SECONDS)
+        return dividing.result()
+    finally:
+        dividing.cancel()
+        await asyncio.gather(dividing, return_exceptions=True)
