@@ -107,6 +107,9 @@ class AsyncRaftCluster(_AsyncEndpoints, ClusterFaults[AsyncFault]):
     async def nodes_of(self, machine: str = "", *, key: ShardKey | None = None) -> tuple[str, ...]:
         return await asyncio.to_thread(self.blocking.nodes_of, machine, key=key)
 
+    async def split(self, shards: int, *, machine: str = "", replicas: int = 0) -> None:
+        await asyncio.to_thread(self.blocking.split, shards, machine=machine, replicas=replicas)
+
     async def remove_node(self, node: str) -> str:
         return await asyncio.to_thread(self.blocking.remove_node, node)
 

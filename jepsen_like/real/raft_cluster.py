@@ -80,6 +80,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         self._names = NodeNames(cluster, first)
         self._faults = FaultController(cluster, self._names)
         self._handles = Handles(self._faults, loop)
+        self._is_split = False
         self.directory = directory
         """The directory that holds each node's data directory (`n1`) and log file (`n1.log`)."""
 
@@ -111,6 +112,25 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         view = self._wait(self._names.led_group(machine, key))
         voters = set(map(view.name_of, view.newest.voters))
         return tuple(name for name in self.names if name in voters)
+
+    def split(self, shards: int, *, machine: str = "", replicas: int = 0) -> None:
+        """Split a state machine (by default the first) like `raftlog machine split`, and wait until that has finished.
+
+        Clients keep working meanwhile. `replicas` applies to a state machine that was on all nodes; by default each
+        shard is on up to 3 nodes.
+
+        Raises:
+            ValueError: the state machine cannot be split into this number of shards. The message says why.
+            HostFailed: the split has made no progress for two minutes.
+
+        Example:
+            raft_cluster.split(4)
+            raft_cluster.kill(raft_cluster.leader(key="ada"))
+        """
+        name = machine or self._names.first
+        self.timeline.note(f"split {name} into {shards} shards")
+        self._is_split = True
+        self._wait(self._cluster.split(name, shards, replicas))
 
     # -- members
 
@@ -458,7 +478,9 @@ class SharedClusters:
             HostFailed: a cluster did not recover.
         """
         for options, cluster in list(self._running):
-            if cluster._faults.is_upgraded:  # the next test expects the class that its options name
+            if (
+                cluster._faults.is_upgraded or cluster._is_split
+            ):  # the next test expects what its options name
                 self._running.remove((options, cluster))
             elif cluster.has_faults or cluster.removed:
                 # Drop the cluster from the cache while it heals. If healing fails, only this test fails, and the

@@ -208,11 +208,11 @@ async def _divide(members: Members, request: methods.DivideParent, timeout: floa
 
 async def _divide_at(operator: Operator, address: str, request: methods.DivideParent) -> DividedParent:
     """Wait for a dry run, which may take minutes, for as long as the node responds to other requests."""
-    dividing = asyncio.ensure_future(operator.call(address, methods.DIVIDE_PARENT, request))
     try:
-        while not (await asyncio.wait([dividing], timeout=_PROBE_SECONDS))[0]:
-            await operator.status(address, timeout=2 * _PROBE_SECONDS)
-        return dividing.result()
-    finally:
-        dividing.cancel()
-        await asyncio.gather(dividing, return_exceptions=True)
+        async with asyncio.TaskGroup() as tasks:
+            dividing = tasks.create_task(operator.call(address, methods.DIVIDE_PARENT, request))
+            while not (await asyncio.wait([dividing], timeout=_PROBE_SECONDS))[0]:
+                await operator.status(address, timeout=2 * _PROBE_SECONDS)
+    except* (Unreachable, Refused) as errors:
+        raise errors.exceptions[0] from None
+    return dividing.result()

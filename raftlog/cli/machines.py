@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Callable, Sequence
+from typing import Any
 
 import click
 import msgspec
@@ -26,6 +27,32 @@ MACHINES_HELP = (
     "repeated: the first is permanent; the others are added unless the cluster has had them before."
 )
 _QUICK_READ_SECONDS = 0.25
+
+
+def layout_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--shards` and `--replicas` to a command, which receives each as numbers by state machine name."""
+    for flag, text in (
+        ("--replicas", "Store this --machine, or each of its shards, on N nodes"),
+        ("--shards", "Give this --machine N shards"),
+    ):
+        help = f"{text}; may be repeated. An existing state machine is not changed: the node warns if it differs."
+        function = click.option(flag, metavar="NAME=N", multiple=True, callback=_parse_counts, help=help)(
+            function
+        )
+    return function
+
+
+def _parse_counts(ctx: click.Context, parameter: click.Parameter, values: Sequence[str]) -> dict[str, int]:
+    counts: dict[str, int] = {}
+    for value in values:
+        name, _, number = (part.strip() for part in value.lower().rpartition("="))
+        if not (name and number.isdecimal()):
+            raise click.BadParameter(
+                f"write a state machine's name and a number, such as carts=3, not {value!r}"
+            )
+        if counts.setdefault(name, int(number)) != int(number):
+            raise click.BadParameter(f"{name} has two different numbers: give one")
+    return counts
 
 
 def find_machine(spec: str = DEFAULT_MACHINE) -> type[StateMachine]:

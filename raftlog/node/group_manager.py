@@ -6,9 +6,10 @@ machines, which any node may do, and keeps the log tails of removed groups for a
 
 import asyncio
 import shutil
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import takewhile
 from typing import NamedTuple, Protocol, TypeAlias
 
 from msgspec.structs import replace
@@ -19,7 +20,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, Node
 from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.placement import Placement
 from raftlog.core.split import is_layout_name
-from raftlog.core.versions import MANY_GROUPS, OutdatedRelease, Versions
+from raftlog.core.versions import MANY_GROUPS, PLACES_GROUPS, OutdatedRelease, Versions
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.calls import CallError, CallFailed, call_error, decode_result, encode_call
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, class_names, event_name
@@ -43,6 +44,8 @@ LoadMachine: TypeAlias = Callable[[ListedGroup], MakeMachine]
 """Loads the class of a listed group, possibly in another thread. Raises ValueError if the class is missing."""
 RemoveEnded: TypeAlias = Callable[[GroupList], None]
 """Deletes data of removed groups. Called in another thread at startup and after list changes; must not raise."""
+AddPlaced: TypeAlias = Callable[..., Awaitable[GroupId]]
+"""`Placer.add`."""
 
 _DECLARED_SECONDS = 0.1
 _RETRY_SECONDS = 5.0
@@ -85,6 +88,13 @@ class NewMachine(NamedTuple):
         return cls(name, f"{machine.__module__}:{machine.__qualname__}", machine)
 
 
+class Layout(NamedTuple):
+    """The arguments of `Placer.add` for a declared state machine. 0 selects the default."""
+
+    shards: int
+    replicas: int
+
+
 class GroupManager:
     """Keeps the groups that a node runs in line with the cluster's group list.
 
@@ -104,6 +114,7 @@ class GroupManager:
         declared: Mapping[str, type[StateMachine]],
         on_event: OnEvent,
         remove_ended: RemoveEnded | None = None,
+        layouts: Mapping[str, Layout] = {},
     ) -> None:
         """Create the manager.
 
@@ -111,8 +122,10 @@ class GroupManager:
             first_name: the name of group 0's state machine until the list has one; if empty, derived from the class.
             declared: additional state machines by name. Each is added unless the cluster has or had one of that
                 name.
+            layouts: the shards and replicas of the declared state machines that are not added to all nodes.
         """
         self._declared = declared
+        self._layouts = layouts
         self._rejections: list[str] = []
         self._node = node
         self._replicas = replicas
@@ -351,14 +364,20 @@ class GroupManager:
     @property
     def awaited(self) -> list[str]:
         """The names of declared state machines that are not listed yet. Requests cannot be routed until they are."""
-        if not self._declared or self._meta_replica.membership.versions.level < MANY_GROUPS:
+        if not self._declared or not self._can_add_declared:
             return []
         known = {*self.listed.removed_names, *(group.machine_name for group in self.listed.groups)}
         return [name for name in self._declared if name not in known]
 
-    async def add_declared(self) -> None:
+    @property
+    def _can_add_declared(self) -> bool:
+        return self._meta_replica.membership.versions.level >= (
+            PLACES_GROUPS if self._layouts else MANY_GROUPS
+        )
+
+    async def add_declared(self, add_placed: AddPlaced) -> None:
         """Add the declared state machines that the cluster has never had, in order, as soon as possible."""
-        while self._declared and not await self._add_awaited():  # noqa: ASYNC110 - no event tells of a leader
+        while self._declared and not await self._add_awaited(add_placed):  # noqa: ASYNC110 - no event tells of a leader
             await asyncio.sleep(_DECLARED_SECONDS)
         for name in self._declared:
             if name in self.listed.removed_names and not self.listed.groups_of(name):
@@ -367,18 +386,25 @@ class GroupManager:
         self._declared = {}
         self._meta_replica.context.schedule_full_run()
 
-    async def _add_awaited(self) -> bool:
+    async def _add_awaited(self, add_placed: AddPlaced) -> bool:
         """Try once to add the awaited state machines. Return False if another attempt is needed."""
         if self.awaited and not await self.catch_up():
             return False
         if not (names := self.awaited):
-            return self._meta_replica.membership.versions.level >= MANY_GROUPS
+            return self._can_add_declared
+        machines = [NewMachine.of(name, self._declared[name]) for name in names]
+        unplaced = list(takewhile(lambda machine: machine.name not in self._layouts, machines))
         try:
-            for result in await self._add([NewMachine.of(name, self._declared[name]) for name in names]):
-                decode_result(Groups.add, result)
+            if unplaced:
+                for result in await self._add(unplaced):
+                    decode_result(Groups.add, result)
+            else:
+                await add_placed(*machines[0], **self._layouts[names[0]]._asdict())
         except CallError:
             return False
         except MachineNotChanged as refused:
+            if not unplaced and not (await self.catch_up() and names[0] in self.awaited):
+                return False  # another node may have added the state machine with other numbers
             missing_names = ", ".join(self.awaited)
             self._rejections.append(
                 f"it was started with state machines that cannot be added ({missing_names}): {refused}"

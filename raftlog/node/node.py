@@ -44,7 +44,7 @@ from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.fork import Forker
-from raftlog.node.group_manager import EndedLogs, GroupManager, LoadMachine, RemoveEnded, load_nothing
+from raftlog.node.group_manager import EndedLogs, GroupManager, Layout, LoadMachine, RemoveEnded, load_nothing
 from raftlog.node.limits import NodeLimits
 from raftlog.node.log_writer import LogWriter
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
@@ -161,6 +161,7 @@ class Node:
         remove_ended: RemoveEnded | None = None,
         first_name: str = "",
         declared: Mapping[str, type[StateMachine]] | None = None,
+        layouts: Mapping[str, Layout] = {},
         zone: str = "",
         free_bytes: Callable[[], int | None] = lambda: None,
         surroundings: Callable[[type], Mapping[str, str]] = lambda machine: {},
@@ -201,6 +202,7 @@ class Node:
                 the class.
             declared: additional state machines by name. Each is added unless the cluster has or had one of that
                 name.
+            layouts: the shards and replicas with which some of the `declared` state machines are added.
             zone: the failure domain over which placed replicas are spread; by default the host of the peer address.
             free_bytes: returns the free disk space, or None if that is unknown. Must not block.
             surroundings: returns the versions of what a state machine class depends on, by name. If a replay differs
@@ -283,7 +285,7 @@ class Node:
             if group in machines:
                 self.open_group(group, machines[group])
         self.machines = GroupManager(
-            self, self._replicas, load_machine, first_name, declared or {}, on_event, remove_ended
+            self, self._replicas, load_machine, first_name, declared or {}, on_event, remove_ended, layouts
         )
         self.machines.open_known()
         # The node-wide components, which need the replica of group 0 to exist.
@@ -342,7 +344,7 @@ class Node:
         self._main_task = self._tasks.create_task(self._run(), name="pump")
         self.start_background(self.wal.results.run(self.wal.oldest_state))
         self.start_background(self.machines.follow())
-        self.start_background(self.machines.add_declared())
+        self.start_background(self.machines.add_declared(self.placer.add))
         return self
 
     async def __aexit__(

@@ -37,7 +37,9 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
         usages = {
             group: usage
             for group in node.groups()
-            if (usage := node.replica(group).quota) and usage.is_default
+            if (usage := node.replica(group).quota)
+            and usage.is_default
+            and not node.replica(group).applier.seal
         }
         used = sum(usage.used for usage in usages.values())
         # Reading the limit from its files costs as much as a write.

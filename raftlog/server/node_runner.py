@@ -8,6 +8,7 @@ from raftlog.core.ids import GroupId
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
+from raftlog.node.group_manager import Layout
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.handlers.runner import HandlerRunner
@@ -127,6 +128,10 @@ class NodeRunner:
             remove_ended=None if self._upgrade_checks is None else self._upgrade_checks.remove_ended,
             first_name=options.machine_name,
             declared=options.further_machines,
+            layouts={
+                name: Layout(options.shards.get(name, 0), options.replicas.get(name, 0))
+                for name in (*options.shards, *options.replicas)
+            },
             settings=options.settings,
             retention=options.retention,
             on_event=self._context.on_event,

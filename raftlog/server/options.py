@@ -11,12 +11,13 @@ from raftlog.core.group_list import ListedGroup
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.snapshot_check import check_restorable
-from raftlog.machine.naming import why_invalid_name
+from raftlog.machine.naming import default_name, why_invalid_name
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.access import Access
 from raftlog.server.address import Address
+from raftlog.server.declared_layouts import why_invalid_layouts
 from raftlog.server.machine_loader import load_listed_machine
 from raftlog.storage.directory.identity import MAX_NAME_BYTES
 from raftlog.storage.disk import Disk
@@ -100,6 +101,14 @@ class ServeOptions:
     Each is added unless the cluster has or had a state machine of that name. A class given here overrides the spec
     with which the state machine was added.
     """
+    shards: Mapping[str, int] = field(default_factory=dict)
+    """The number of shards with which each of `further_machines` is added, by name.
+
+    If an existing state machine differs, the node warns and changes nothing. The first state machine gets its shards
+    only from `raftlog machine split`.
+    """
+    replicas: Mapping[str, int] = field(default_factory=dict)
+    """The number of nodes for a state machine or for each of its shards, given like `shards`."""
     join: Joining | None = None
     """The running cluster that a new node joins instead of waiting for `raftlog init`."""
     initial: InitialCluster | None = None
@@ -185,6 +194,12 @@ class ServeOptions:
         for name in filter(None, (self.machine_name, *self.further_machines)):
             if name_error := why_invalid_name(name):
                 raise BadOptions(name_error)
+        classes = {
+            self.machine_name or default_name(self.machine.name): self.machine,
+            **self.further_machines,
+        }
+        if layout_error := why_invalid_layouts(classes, self.shards, self.replicas):
+            raise BadOptions(layout_error)
         if len(self.machine.name.encode()) > MAX_NAME_BYTES:
             raise BadOptions(
                 f"the state machine's name {self.machine.name[:40]}... is longer than {MAX_NAME_BYTES} "

@@ -24,6 +24,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.build_info import runtime_versions
 from raftlog.server.context import ServerContext
+from raftlog.server.declared_layouts import layout_differences
 from raftlog.server.memory_watch import memory_warning
 from raftlog.storage.directory.restored import Restored
 from raftlog.storage.snapshots import Manifest
@@ -223,6 +224,12 @@ def impairments(
             yield not_joined
         return
     yield from node.impairments
+    yield from layout_differences(
+        node.machines.listed,
+        node.machines.first_machine.name,
+        context.options.shards,
+        context.options.replicas,
+    )
     if context.events is not None and (warning := context.events.warning):
         yield warning
     yield from filter(None, context.front_end_warnings.values())

@@ -70,12 +70,15 @@ class UpgradeChecks:
         self._make_machine_check = partial(MachineCheck, options, directory, start)
         self._make_check = partial(UpgradeCheck, options, log)
         self._node = node
-        self._checks = {META_GROUP: self._make_check(SourceStore(directory, options.machine))}
+        sources = SourceStore(directory, options.machine)
+        self._checks = {META_GROUP: self._make_check(sources)}
         self._machines = {META_GROUP: self._make_machine_check(options.machine)}
         """The checks of the state machines, by first group."""
         self._machines[META_GROUP].groups.append(self._checks[META_GROUP])
-        self._classes: dict[GroupId, tuple[type[StateMachine], SourceStore]] = {}
-        """The placed classes, by first group. When a replica arrives, the files may already have the next version."""
+        self._classes: dict[GroupId, tuple[type[StateMachine], SourceStore]] = {
+            META_GROUP: (options.machine, sources)
+        }
+        """The loaded classes, by first group. When a replica arrives, the files may already have the next version."""
         self._since_at_start: dict[GroupId, int | None] = {}
         """The `Holder.since` of the replicas that the node started with. Later replicas have no past to compare."""
 
@@ -100,9 +103,12 @@ class UpgradeChecks:
         first = _first_group(listed)
         if (loaded := self._classes.get(first)) is None:
             machine = self._options.class_of(listed)
-            loaded = machine, SourceStore(self._directory, machine)
-            if listed.placement is not None:
-                self._classes[first] = loaded
+            # The children of a split run the class that their parents have imported, perhaps long ago.
+            inherited = (pair for pair in list(self._classes.values()) if listed.birth and pair[0] is machine)
+            loaded = self._classes[first] = next(inherited, None) or (
+                machine,
+                SourceStore(self._directory, machine),
+            )
         return loaded[0], loaded[1].for_group(listed.id)
 
     def _add_replica(self, listed: ListedGroup, wal: Wal) -> None:

@@ -189,6 +189,10 @@ class Replayer:
         )
         if self._snapshot is not None and from_snapshot:
             applier.restore(self._snapshot())
+            if applier.seal is not None and not applier.seal.is_released:
+                applier.rewind_as_child(
+                    self._group
+                )  # under a seal, any two classes reject all commands alike
         return applier
 
     def _apply(self, applier: Applier, recorded: RecordedCommand) -> Answer:

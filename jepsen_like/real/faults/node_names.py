@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from jepsen_like.faults import LEADER
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from raftlog.admin.group_view import GroupView, group_views
-from raftlog.core.group_list import without_shard
+from raftlog.core.split import public_name
 from raftlog.machine.shard_key import ShardKey, shard_of_key
 
 
@@ -16,6 +16,11 @@ class NodeNames:
         """`first` names the state machine that `leader` refers to, by default the state machine of group 0."""
         self._cluster = cluster
         self._first = first
+
+    @property
+    def first(self) -> str:
+        """The name of the state machine that is meant by default."""
+        return self._first or next(iter(self._cluster.machines))
 
     async def leader(self, machine: str, key: ShardKey | None = None) -> str:
         leader = (await self.led_group(machine, key)).leader
@@ -30,8 +35,11 @@ class NodeNames:
             statuses = (await self._cluster.statuses()).values()
             if not (views := group_views(statuses)):
                 return False
-            name = machine or self._first or views[0].name
-            named = [view for view in views if name in (view.name, without_shard(view.name))]
+            name = machine or self._first or public_name(views[0].name)
+            named = [view for view in views if name == view.name]
+            named = [
+                view for view in views if name == public_name(view.name) and not view.listed.retired
+            ] or named
             if not named and any(status.serving for status in statuses):
                 raise ValueError(
                     f"there is no state machine {name!r}, only {', '.join(view.name for view in views)}"
@@ -42,7 +50,7 @@ class NodeNames:
                         f"{name} has {len(named)} shards, each with its own leader and nodes: name a shard, as in "
                         f"'leader:{name}.0' or leader('{name}.0'), or a key, as in leader('{name}', key=...)"
                     )
-                named = [named[shard_of_key(key, len(named))]]
+                named = [view for view in named if view.listed.shard == shard_of_key(key, view.listed.shards)]
             led.extend(view for view in named if view.leader is not None)
             return bool(led)
 

@@ -133,7 +133,11 @@ def _check_compatible(
 
 async def _check_further_machines(view: MembersView, load_class: LoadClass) -> None:
     # Of the shards of a state machine, check the one with the highest version.
-    by_name = {machine.name: machine for machine in sorted(view.further, key=lambda machine: machine.version)}
+    by_name = {
+        machine.name: machine
+        for machine in sorted(view.further, key=lambda machine: machine.version)
+        if not machine.is_first
+    }
     for machine in by_name.values():
         context = f"cluster {view.cluster:016x} has the state machine {machine.name} ({machine.spec})"
         listed = ListedGroup(

@@ -38,6 +38,8 @@ class FurtherMachine:
     spec: str
     version: int
     """The version of the class that is in force, or 0 if unknown."""
+    is_first: bool = False
+    """Whether this is a shard of the first state machine, whose class each node is started with."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,9 +108,9 @@ class MembersView:
                     machine=machine.machine,
                     spec=machine.spec,
                     version=versions.get(machine.group, 0),
+                    is_first=machine.is_first,
                 )
                 for machine in status.machines[1:]
-                if not machine.is_first
             ),
         )
 

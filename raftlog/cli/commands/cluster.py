@@ -3,8 +3,9 @@
 import asyncio
 import shlex
 import signal
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
 
@@ -14,19 +15,23 @@ from rich.text import Text
 from raftlog.admin import Operator
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.local_cluster import LocalCluster, ReplayDiffers
+from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members
+from raftlog.admin.splits import split_machine
 from raftlog.admin.status import settled_status
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.machines import MACHINES_HELP, find_machines, read_directory
+from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, layout_options, read_directory
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import print_note, spinner
 from raftlog.client.blocking import BlockingClient
-from raftlog.client.cluster_file import ClusterFailed
-from raftlog.core.group_list import without_shard
+from raftlog.client.cluster_file import FILE, ClusterFailed
+from raftlog.core.split import public_name
 from raftlog.machine.calls import CallError
 from raftlog.machine.directory import ServedMachine
+from raftlog.machine.division import why_not_divisible
+from raftlog.server.declared_layouts import why_invalid_layouts
 from raftlog.server.front_end.port import has_front_end
 from raftlog.transport.client.consistency import Level
 
@@ -55,6 +60,7 @@ _EXAMPLES = {
     help="Where the nodes keep their data; the same directory starts the same cluster again.",
 )
 @click.option("--machine", multiple=True, help=f"{MACHINES_HELP}  [default: the key-value store]")
+@layout_options
 @click.option("--election-timeout", type=ELECTION_TIMEOUT, help="Milliseconds; see `raftlog serve`.")
 @click.option("--heartbeat", type=HEARTBEAT, help="Milliseconds; see `raftlog serve`.")
 @click.option(
@@ -81,6 +87,8 @@ def command(
     nodes: int | None,
     directory: Path,
     machine: tuple[str, ...],
+    shards: dict[str, int],
+    replicas: dict[str, int],
     election_timeout: int | None,
     heartbeat: int | None,
     front_end_port: int,
@@ -102,6 +110,24 @@ def command(
     for flag, value in (("--election-timeout", election_timeout), ("--heartbeat", heartbeat)):
         if value is not None:
             flags += [flag, str(value)]
+    split_first = None
+    if shards or replicas:
+        if faults:
+            raise click.UsageError(
+                "--faults cannot be combined with --shards or --replicas: use `raftlog machine`"
+            )
+        classes = classes or find_machines([DEFAULT_MACHINE])
+        if problem := why_invalid_layouts(classes, shards, replicas):
+            raise click.UsageError(problem)
+        for flag, counts in ("--shards", shards), ("--replicas", replicas):
+            flags += (f"{flag}={name}={count}" for name, count in counts.items())
+        # Nodes never split by themselves, but this command knows that a new cluster is empty.
+        if (first := next(iter(classes))) in shards and not (directory / FILE).exists():
+            if reason := why_not_divisible(classes[first]):
+                raise click.UsageError(f"the first state machine gets its shards by a split, and {reason}")
+            split_first = partial(
+                split_machine, name=first, shards=shards[first], replicas=replicas.get(first, 0)
+            )
     cluster = LocalCluster(
         directory,
         nodes=nodes,
@@ -120,12 +146,17 @@ def command(
             timing = {"election_timeout": election_timeout, "heartbeat": heartbeat}
             asyncio.run(run(cluster, invocation, machine, timing, (http_port, front_end_port), direct=direct))
         else:
-            asyncio.run(_run(cluster, invocation, with_front_end))
-    except* ClusterFailed as failed:
+            asyncio.run(_run(cluster, invocation, with_front_end, split_first))
+    except* (ClusterFailed, ChangeNotDone, ChangeUnknown) as failed:
         raise CommandFailed(str(failed.exceptions[0])) from failed
 
 
-async def _run(cluster: LocalCluster, invocation: Invocation, with_front_end: Sequence[str]) -> None:
+async def _run(
+    cluster: LocalCluster,
+    invocation: Invocation,
+    with_front_end: Sequence[str],
+    split_first: Callable[[Members], Awaitable[object]] | None = None,
+) -> None:
     stop = asyncio.Event()
     async with AsyncExitStack() as stack:
         with spinner("starting the nodes"):
@@ -136,6 +167,8 @@ async def _run(cluster: LocalCluster, invocation: Invocation, with_front_end: Se
             await cluster.set_own_front_ends(_need_own_port(served))
             await until_serving(cluster)
             async with Operator() as operator:
+                if split_first is not None:
+                    await split_first(Members(operator, cluster.addresses))
                 answers = await settled_status(operator, list(cluster.addresses))
         invocation.report(
             {
@@ -246,9 +279,7 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
 def _examples(machines: Sequence[GroupView], dir_flag: str) -> Iterator[str]:
     """Yield example commands for the first state machine of each class in `_EXAMPLES`."""
     for kind, examples in _EXAMPLES.items():
-        if names := list(
-            dict.fromkeys(without_shard(view.name) for view in machines if view.machine == kind)
-        ):
+        if names := list(dict.fromkeys(public_name(view.name) for view in machines if view.machine == kind)):
             flags = dir_flag if len(names) == 1 else f"--machine {names[0]} {dir_flag}"
             yield from (example.format(flags=flags) for example in examples)
     if len(machines) > 1:

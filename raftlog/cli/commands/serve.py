@@ -21,7 +21,7 @@ from raftlog.admin.bootstrap import InitialCluster
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, from_environment, tls_mutual_option, tls_options
-from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines
+from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, layout_options
 from raftlog.cli.parameters import (
     ADDRESS,
     DIRECTORY,
@@ -183,6 +183,7 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
 )
 @click.option("--name", default="", help="The node's display name.  [default: the data directory's name]")
 @click.option("--machine", multiple=True, default=[DEFAULT_MACHINE], show_default=True, help=MACHINES_HELP)
+@layout_options
 @click.option(
     "--cluster",
     metavar="ADDR,...",

@@ -22,8 +22,10 @@ from raftlog.admin.status import (
     known_placement,
     machine_values,
     node_values,
+    running_splits,
 )
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
+from raftlog.core.split import is_layout_name
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.node.applying.apply_queue import RECENT_ENTRIES
 from raftlog.server.access import AccessRole
@@ -80,13 +82,14 @@ class ClusterPage:
         problem, machines = cluster_problem(statuses), machine_values(statuses)
         names, redundancy = {view.name: view.group for view in views}, Redundancy(statuses, views)
         shown_group = names.get(request.query.get("machine", ""), META_GROUP)  # it may have been removed
+        splits = [split.progress for split in running_splits(statuses)]
         return json_response(
             {
                 "now": time.time(),
                 "self": self._name,
                 "cluster": next((node["cluster"] for node in nodes if node.get("cluster")), None),
                 "machine": next((node["machine"] for node in nodes if node.get("machine")), None),
-                "names": list(names),
+                "names": [name for name in names if not is_layout_name(name)],
                 "healthy": problem is None,
                 "verdict": problem and sentence(problem),
                 "problems": list(_problems(statuses, views, redundancy.spare)),
@@ -95,7 +98,11 @@ class ClusterPage:
                 **({"machines": machines} if machines else {}),
                 "archives": list(map(describe_archive, known_archives(statuses))),
                 "handlers": list(describe_handlers(known_handlers(statuses.values()))),
-                **({"moves": list(placement.progress())} if (placement := known_placement(statuses)) else {}),
+                **(
+                    {"moves": [*splits, *placement.progress()]}
+                    if (placement := known_placement(statuses))
+                    else {}
+                ),
                 "series": self._poller.history.series(_seconds(request)),
                 "entries": self._newest_entries(shown_group),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,

@@ -9,6 +9,7 @@ from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
 from raftlog.machine.calls import call_error
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import GROUPS, MACHINE, OUTBOX, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.typed_machine import Machine
@@ -104,6 +105,8 @@ def _reason(command: Command, result: Result, kind: type[StateMachine]) -> str:
 
 def _format_call(command: Command) -> str:
     """Format a command like a Python call, such as `take("tea", 2)`, or by its size if it is raw bytes."""
+    if command.machine == SEAL:
+        return "a step of a split"
     try:
         name, *arguments = split_call(command.body)
     except (ValueError, RecursionError):

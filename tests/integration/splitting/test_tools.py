@@ -49,7 +49,7 @@ async def test_a_split_survives_its_leader_and_leaves_no_warning(world):
     assert (cluster_problem(answers), list(cluster_warnings(answers))) == (None, [])
     assert [(row.name, row.shards) for row in await list_machines(members)] == [("visits", 4)]
     view = await members.view()
-    assert (view.machine, view.further) == ("Visits", ())
+    assert (view.machine, {each.is_first for each in view.further}) == ("Visits", {True})
 
 
 @cluster_test(machine=Visits, nodes=3)

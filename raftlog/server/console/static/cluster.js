@@ -86,13 +86,13 @@ function showMachines(state) {
       ...machine.absent.map((node) => `${node}: absent`),
     ];
     const made = row(`machine-${machine.group}`, MACHINE_CELLS, [
-      machine.name, machine.machine, machine.leader ?? "none", machine.preferred ?? "",
+      machine.name, machine.retired ? "(split)" : machine.machine, machine.leader ?? "none", machine.preferred ?? "",
       count(machine.term), count(machine.committed), behind.join(", "),
       [machine.nodes, machine.moving_to].filter(Boolean).map((names) => names.join(", ")).join(" → ") || "all",
     ], actOnMachine);
     made.className = machine.healthy ? "" : "away";
     made.dataset.machine = machine.name;
-    made.querySelector("a").href = `#/${machine.name}`;
+    made.querySelector("a").href = `#/${machine.name.split("~")[0]}`;
     for (const button of made.querySelectorAll("button")) {
       const { action } = button.dataset;
       button.hidden = !state.may_act || (action === "transfer" && !machine.healthy) || !candidates(action, machine.name).length;

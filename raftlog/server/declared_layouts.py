@@ -1,0 +1,60 @@
+"""The shards and replicas in a node's configuration, and how the cluster differs from them.
+
+A declaration applies only when its state machine is added. An edited file never splits or moves existing data.
+"""
+
+from collections.abc import Iterator, Mapping
+
+from raftlog.core.group_list import MAX_SHARDS, GroupList
+from raftlog.core.split import running_split
+from raftlog.machine.sharding import why_not_shardable
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.splitting.driver import why_not_multiple
+
+_MAX_REPLICAS = 99
+
+
+def why_invalid_layouts(
+    classes: Mapping[str, type[StateMachine]], shards: Mapping[str, int], replicas: Mapping[str, int]
+) -> str:
+    """Return why the numbers do not fit a node's state machines, which begin with group 0's, or ""."""
+    for flag, counts, limit in ("--shards", shards, MAX_SHARDS), ("--replicas", replicas, _MAX_REPLICAS):
+        for name, count in counts.items():
+            if name not in classes:
+                return f"{flag} names {name!r}, which no --machine declares: name one of {', '.join(classes)}"
+            if not 1 <= count <= limit:
+                return f"{flag} {name}={count} is out of range: give a number from 1 to {limit:,}"
+    if (first := next(iter(classes))) in {*shards, *replicas} and shards.get(first, 0) < 2:
+        return (
+            f"{first} is the cluster's first state machine, which stays on all nodes unless it has 2 shards or more: "
+            "declare those, or put another --machine first"
+        )
+    return next(filter(None, (why_not_shardable(classes[name]) for name in shards)), "")
+
+
+def layout_differences(
+    listed: GroupList, first: str, shards: Mapping[str, int], replicas: Mapping[str, int]
+) -> Iterator[str]:
+    """Yield a sentence with the remedy for each declared number that the cluster lacks. `first` names group 0."""
+    for name in sorted({*shards, *replicas}):
+        group = next(iter(listed.groups_of(name)), None)
+        if (group is None and name != first) or running_split(listed.splits, name):
+            continue
+        actual, placement = (0, None) if group is None else (group.shards, group.placement)
+        if (wanted := shards.get(name, actual)) != actual:
+            flag = f" --replicas {replicas[name]}" if placement is None and name in replicas else ""
+            remedy = (
+                "shards can only be multiplied, so"
+                if why_not_multiple(name, actual, wanted)
+                else f"run `raftlog machine split {name} --shards {wanted}{flag}`, or"
+            )
+            yield (
+                f"it was started with --shards {name}={wanted}, and {name} has {actual or 'no'} shards: {remedy} "
+                "correct the setting"
+            )
+        elif name in replicas and (placement is None or placement.replicas != replicas[name]):
+            state = "is on all nodes" if placement is None else f"has {placement.replicas}"
+            yield (
+                f"it was started with --replicas {name}={replicas[name]}, and {name} {state}: run "
+                f"`raftlog placement replicas {name} {replicas[name]}`, or correct the setting"
+            )
