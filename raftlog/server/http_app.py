@@ -161,6 +161,7 @@ class HttpApp:
             start_left=0.0 if start is None else start.seconds_left,
             archives=tuple(context.directory.archives.statuses()),
             placement=None if node is None else node.placer.status,
+            splits=() if node is None else node.machines.listed.splits,
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,

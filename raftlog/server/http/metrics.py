@@ -25,6 +25,7 @@ from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.values import ArchiveStatus
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
+from raftlog.core.split import Split
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind
 from raftlog.node.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
@@ -73,6 +74,7 @@ class ServerMetrics:
     archives: Sequence[ArchiveStatus] = ()
     placement: PlacementStatus | None = None
     """Only the leader of group 0 has a placement status."""
+    splits: Sequence[Split] = ()
 
 
 Labelled: TypeAlias = Mapping[Any, float]
@@ -248,6 +250,14 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _machine_metric(server.node)
     for name, text, label_names, of_placement in _PLACEMENT_GAUGES:
         yield _gauge(name, text, label_names, of_placement(server.placement) if server.placement else {})
+    splits = {(split.name,): split for split in server.splits if not split.finished_at}
+    text = "Parents that a running split has yet to divide."
+    remaining = {key: len(split.parents) - len(split.seals) for key, split in splits.items()}
+    yield _gauge("split_remaining_parents", text, ("name",), remaining)
+    text = "1 while a split waits because of a problem; `raftlog status` says more."
+    yield _gauge(
+        "split_stalled", text, ("name",), {key: bool(split.problem) for key, split in splits.items()}
+    )
     # Metrics of each archive.
     text = "Seconds of acknowledged commands that an archive may lack; it grows while no archiver runs."
     archives = {(f"{archive.archive:016x}", archive.place): archive for archive in server.archives}

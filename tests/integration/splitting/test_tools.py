@@ -1,6 +1,9 @@
 """Splits through the admin service, and what operators see of them."""
 
 import asyncio
+from functools import partial
+from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -12,7 +15,10 @@ from raftlog.admin.splits import cancel_split, plan_split, run_split, split_mach
 from raftlog.admin.status import cluster_problem, cluster_statuses, cluster_warnings, settled_status
 from raftlog.core.placement import PlacementChange
 from raftlog.machine.naming import MachineFlag, spec_of_class
+from raftlog.server import BadOptions, ServeOptions
+from statemachines.lock import Locks
 from tests.integration.splitting.test_groups import Visits, visit, wait_for_states, without_builders
+from tests.support import cluster
 from tests.support.cluster import cluster_test, leader_of
 from tests.support.placement import group_list, hosts_of, members_of
 from tests.support.polling import until
@@ -81,3 +87,40 @@ async def test_a_state_machine_on_all_nodes_is_placed(world):
     added = await add_machine(members, MachineFlag("visits", spec_of_class(Visits)), timeout=10)
     await change_placement(members, PlacementChange(machine="visits", replicas=1), timeout=10)
     await until(lambda: len(hosts_of(world, added.group)) == 1, 120, interval=0.2)
+
+
+@cluster_test(nodes=3)
+async def test_declared_numbers_apply_only_to_a_new_state_machine(world):
+    members = await operator_of(world)
+
+    async def restart(**numbers):
+        further = {"visits": Visits, "plain": Locks, "placed": Locks}
+        with patch.object(
+            cluster, "SimOptions", partial(cluster.SimOptions, further_machines=further, **numbers)
+        ):
+            await asyncio.gather(*(host.stop() for host in world.hosts))
+            await asyncio.gather(*(host.start() for host in world.hosts))
+        await until(lambda: all(host.node.serving for host in world.hosts), 60)
+        warnings = "\n".join(cluster_warnings(await settled_status(members.operator, members.known, 2)))
+        rows = [(row.name, row.shards, row.replicas) for row in await list_machines(members)]
+        assert rows[1:] == [("visits", 2, 3), ("plain", 0, 0), ("placed", 0, 1)]
+        return warnings
+
+    assert not await restart(shards={"visits": 2}, replicas={"placed": 1})
+    warnings = await restart(shards={"visits": 4}, replicas={"plain": 1})
+    assert "`raftlog machine split visits --shards 4`" in warnings
+    assert "`raftlog placement replicas plain 1`" in warnings
+
+
+@pytest.mark.parametrize(
+    ("numbers", "message"),
+    [
+        ({"shards": {"other": 2}}, "no --machine declares"),
+        ({"shards": {"visits": 0}}, "out of range"),
+        ({"shards": {"locks": 2}}, "Locks"),
+        ({"replicas": {"visits": 1}}, "first state machine"),
+    ],
+)
+def test_impossible_declarations_are_rejected(numbers, message):
+    with pytest.raises(BadOptions, match=message):
+        ServeOptions(data_dir=Path("n1"), machine=Visits, further_machines={"locks": Locks}, **numbers)
