@@ -117,11 +117,11 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         """Split a state machine (by default the first) like `raftlog machine split`, and wait until that has finished.
 
         Clients keep working meanwhile. `replicas` applies to a state machine that was on all nodes; by default each
-        shard is on up to 3 nodes.
+        shard is on up to 3 nodes. Afterwards, `leader` without a shard or key means the leader of shard 0.
 
         Raises:
             ValueError: the state machine cannot be split into this number of shards. The message says why.
-            HostFailed: the split has made no progress for two minutes.
+            HostFailed: the split has not finished within two minutes.
 
         Example:
             raft_cluster.split(4)

@@ -44,6 +44,10 @@ class NodeNames:
                 raise ValueError(
                     f"there is no state machine {name!r}, only {', '.join(view.name for view in views)}"
                 )
+            if key is None and any(
+                split.name == name and split.done for each in statuses for split in each.splits
+            ):
+                named = named[:1]  # a fault that was scheduled before the split names no shard
             if len(named) > 1:
                 if key is None:
                     raise ValueError(

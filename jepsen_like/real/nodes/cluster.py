@@ -22,7 +22,7 @@ from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
 from raftlog.admin import Unreachable
 from raftlog.admin.bootstrap import initialise
-from raftlog.admin.machines import add_machine
+from raftlog.admin.machines import add_machine, list_machines
 from raftlog.admin.members import (
     ChangeNotDone,
     ChangeUnknown,
@@ -32,6 +32,7 @@ from raftlog.admin.members import (
     Unled,
     commands,
 )
+from raftlog.admin.splits import split_machine
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
@@ -188,6 +189,27 @@ class ProcessCluster(RaftlogCluster[Host]):
             return True
 
         await self.until(f"{flag.name} is added", is_added, MOVE_TIMEOUT)
+
+    async def split(self, name: str, shards: int, replicas: int) -> None:
+        """Split a state machine, as `raftlog machine split` does. Raises ValueError if it cannot, or HostFailed."""
+        members = Members(self.operator, self.addresses)
+
+        async def is_split() -> bool:
+            try:
+                if (await members.view()).membership.versions.why_no_splits():
+                    return False
+                is_placed = any(row.name == name and row.replicas for row in await list_machines(members))
+                default = 0 if is_placed else min(DEFAULT_REPLICAS, len(self.members))
+                await split_machine(members, name, shards, replicas=replicas or default)
+            except (Unled, Unreachable):
+                return False
+            except ChangeUnknown as problem:
+                raise HostFailed(str(problem)) from None
+            except ChangeNotDone as problem:
+                raise ValueError(str(problem)) from None
+            return True
+
+        await self.until(f"{name} is split", is_split, MOVE_TIMEOUT)
 
     async def wait_until_balanced(self) -> None:
         """Wait until no replica is moving or about to move. Raises HostFailed after two minutes."""

@@ -17,6 +17,8 @@ SCRATCH = "scratch"
 """The topic that disturbances write to. They also use the first state machine, `kv`, which no load checks."""
 STORE = "store"
 """The name of the sharded key-value store."""
+CELLS = "cells"
+"""The name of the user's state machine that is split."""
 CERTIFICATES = ("ops", "app", "intruder", "guest")
 """The clients that have certificates. `access_list` assigns their roles."""
 TOKENS = ("app", "intruder", "reader")
@@ -61,7 +63,7 @@ def node_config(name: str, ports: Mapping[Port, int], cluster: Sequence[str], *,
         "tls-key": f"certs/{name}.key",
         "access": "access.toml",
         "direct-port": ports["direct"],
-        "machine": [settings["machine"], "sql", "topics", "blobs=blobs:Blobs"],
+        "machine": [settings["machine"], "sql", "topics", "blobs=blobs:Blobs", f"{CELLS}=cells:Cells"],
         "front-end": f"{HOST}:{ports['kafka']}",
         "machine-front-end": [f"blobs={HOST}:{ports['blobs']}"],
         # At the rehearsal's pace, the defaults would take no snapshot and compact no log for an hour.

@@ -16,7 +16,7 @@ from typing import Self, get_args
 
 import aiohttp
 
-from jepsen_like.real.rehearsal import blobs, configuration
+from jepsen_like.real.rehearsal import blobs, cells, configuration
 from jepsen_like.real.rehearsal.configuration import CERTIFICATES, HOST, STORE, TOKENS, Port
 from jepsen_like.real.rehearsal.program import TIME_LIMIT, Program
 from jepsen_like.real.rehearsal.report import Violation
@@ -72,6 +72,8 @@ class Deployment:
             raise CannotRehearse("the rehearsal reads the nodes' resources from /proc: run it on Linux")
         self.directory = directory = directory.resolve()
         self._python = python
+        self.remaining_splits = [2, 4]
+        """The numbers of shards that `CELLS` has yet to reach. Endless splits would look like a leak."""
         self._certificates = directory / "certs"
         self._contexts: dict[tuple[str, bool], ssl.SSLContext] = {}
         self.tokens = {name: f"raftlog_{secrets.token_urlsafe()}" for name in TOKENS}
@@ -115,6 +117,7 @@ class Deployment:
         self.issue_certificates()
         (directory / "access.toml").write_text(configuration.access_list(self.tokens))
         shutil.copy(blobs.__file__, directory)
+        shutil.copy(cells.__file__, directory)
         for node in self.all_nodes:
             cluster = self.addresses() if node.has_tls else [node.address()]
             config = configuration.node_config(node.name, node.ports, cluster, tls=node.has_tls)
@@ -163,11 +166,9 @@ class Deployment:
         await asyncio.gather(*(node.program.start() for node in self.all_nodes))
         for node in self.all_nodes:
             await self.wait_until_ready(node)
-        nodes = [word for address in self.addresses() for word in ("--node", address)]
-        add = ("machine", "add", f"{STORE}=kv", "--shards", str(_SHARDS), *nodes, *self._operator_flags())
 
         async def is_added() -> bool:
-            return (await self.raftlog(*add))[0] == 0
+            return (await self.administer("machine", "add", f"{STORE}=kv", "--shards", str(_SHARDS)))[0] == 0
 
         await until("the sharded store is added", is_added)
         await self.archiver.start()
@@ -189,6 +190,11 @@ class Deployment:
 
         await until(f"{node.name} is ready", is_ready)
         node.is_serving = True
+
+    async def administer(self, *arguments: str) -> tuple[int, str]:
+        """Run a command against the cluster, with the admin role. Returns like `raftlog`."""
+        nodes = (word for address in self.addresses() for word in ("--node", address))
+        return await self.raftlog(*arguments, *nodes, *self._operator_flags())
 
     async def raftlog(self, *arguments: str) -> tuple[int, str]:
         """Run a command of the nodes' release, and return its exit code and output."""

@@ -12,14 +12,16 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from jepsen_like.check import Event, EventType, History
-from jepsen_like.real.rehearsal.configuration import STORE
+from jepsen_like.check import Event, EventType, History, Value
+from jepsen_like.real.rehearsal.cells import Cells
+from jepsen_like.real.rehearsal.configuration import CELLS, STORE
 from jepsen_like.real.rehearsal.deployment import Deployment, until
 from jepsen_like.real.rehearsal.program import TIME_LIMIT
 from jepsen_like.real.rehearsal.report import LoadResult, Violation
 from jepsen_like.real.runs.clients import FIRST_AND_LAST_CLIENT, Clients, Connect
 from jepsen_like.workloads.http_client import HttpClient
 from jepsen_like.workloads.kafka_client import KafkaClient
+from jepsen_like.workloads.register import Registers
 from jepsen_like.workloads.rest_register import RestRegisters
 from jepsen_like.workloads.sql_append import SqlAppends, SqlDriver
 from jepsen_like.workloads.topic_log import TopicLog
@@ -45,9 +47,30 @@ class Load:
     """Operations per client and second."""
 
 
-def _python(deployment: Deployment, random: Random) -> Client:
+class CellRegisters(Registers):
+    """The register workload on a user's class, with keys for every shard."""
+
+    machine = f"{Cells.__module__}:Cells"
+
+    def __init__(self) -> None:
+        super().__init__(keys=12)
+
+    def call(self, request: Request) -> tuple[Any, ...]:
+        match request.f:
+            case "read":
+                return Cells.get, request.key
+            case "write":
+                return Cells.put, request.key, request.value
+            case _:
+                return Cells.swap, request.key, *request.value
+
+    def result(self, request: Request, answer: Any) -> Value:
+        return answer
+
+
+def _python(deployment: Deployment, random: Random, machine: str = STORE) -> Client:
     tls = deployment.tls_files("app")
-    return Client(deployment.addresses(), tls=tls, machine=STORE, deadline=_CALL_SECONDS, random=random)
+    return Client(deployment.addresses(), tls=tls, machine=machine, deadline=_CALL_SECONDS, random=random)
 
 
 def _through_proxy(machine: str, *, idempotency_keys: bool) -> Entrance:
@@ -76,6 +99,12 @@ LOADS: Mapping[str, Load] = {
     "store": Load(
         workload=RestRegisters,
         entrances={"python": _python, "nginx": _through_proxy(STORE, idempotency_keys=True)},
+        is_write=lambda event: event.f == "write",
+        rate=3,
+    ),
+    "cells": Load(
+        workload=CellRegisters,
+        entrances={"python": partial(_python, machine=CELLS)},
         is_write=lambda event: event.f == "write",
         rate=3,
     ),

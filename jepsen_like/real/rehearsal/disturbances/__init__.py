@@ -1,11 +1,12 @@
 """The disturbances of a rehearsal. To add a disturbance, write a function and list it in `DISTURBANCES`.
 
-- `operations`: certificate renewals, rolling restarts and an archiver's odd report.
+- `operations`: certificate renewals, rolling restarts, splits and an archiver's odd report.
 - `connections`: storms, and connections that break.
 - `malformed`: malformed requests on every port. `oversized` has the requests that exceed a limit.
 - `wire`: a TLS connection that can break at any byte. `requests` has valid requests as bytes.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from random import Random
 from typing import NamedTuple
@@ -39,7 +40,9 @@ TRAFFIC = Lane("traffic", pause=1.5)
 RENEWALS = Lane("renewals", pause=5)
 # A restart resets a process's resources, so the middle of the run has no restart and shows leaks.
 RESTARTS = Lane("restarts", pause=30, periods=((0.05, 0.15), (0.85, 0.95)))
-LANES = (TRAFFIC, RENEWALS, RESTARTS)
+# New shards need resources too, so splits meet the restarts.
+SPLITS = Lane("splits", pause=math.inf, periods=RESTARTS.periods)
+LANES = (TRAFFIC, RENEWALS, RESTARTS, SPLITS)
 
 DISTURBANCES: Mapping[str, Disturbance] = {
     "connection-storm": Disturbance(connections.storm, TRAFFIC),
@@ -59,4 +62,5 @@ DISTURBANCES: Mapping[str, Disturbance] = {
     "archive-gap": Disturbance(operations.report_archive_gap, TRAFFIC),
     "certificate-renewal": Disturbance(operations.renew_certificates, RENEWALS),
     "rolling-restart": Disturbance(operations.restart_nodes, RESTARTS),
+    "split": Disturbance(operations.split_shards, SPLITS),
 }

@@ -10,12 +10,14 @@ from random import Random
 
 import msgspec
 
+from jepsen_like.real.rehearsal.configuration import CELLS
 from jepsen_like.real.rehearsal.deployment import PORTS, Deployment, Node, until
 from jepsen_like.real.rehearsal.disturbances.wire import Target, connect
 from jepsen_like.real.rehearsal.monitor import check_metrics
 from jepsen_like.real.rehearsal.report import Violation
 from raftlog.admin import Operator, Refused, Unreachable
 from raftlog.admin.values import ArchiveGap, ArchiveHealth, ArchiveReport
+from raftlog.cli.exit_codes import Exit
 from raftlog.core.ids import META_GROUP, ClusterId
 
 _DASHBOARDS = ("/machines/sql/nodes", "/console/state", "/status", "/metrics")
@@ -68,6 +70,24 @@ async def restart_nodes(deployment: Deployment, random: Random) -> int:
             for node in deployment.nodes:
                 tasks.create_task(poll(node, restarting))
     return len(deployment.nodes)
+
+
+async def split_shards(deployment: Deployment, random: Random) -> int:
+    """Shard the user's state machine, or double its shards, from the command line."""
+    if not deployment.remaining_splits:
+        return 0
+    shards = deployment.remaining_splits.pop(0)
+
+    async def is_split() -> bool:
+        code, output = await deployment.administer(
+            "machine", "split", CELLS, f"--shards={shards}", "--timeout=60", "--yes"
+        )
+        if code not in (Exit.OK, Exit.UNKNOWN, Exit.UNREACHABLE):
+            raise Violation(f"`raftlog machine split` exited with code {code}: {output}")
+        return code == Exit.OK
+
+    await until(f"{CELLS} has {shards} shards", is_split)
+    return 1
 
 
 async def report_archive_gap(deployment: Deployment, random: Random) -> int:
