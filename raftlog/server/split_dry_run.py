@@ -46,7 +46,9 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
 
     def divide(copy: Applier) -> DividedParent:
         children = split.children_of(parent.group)
-        report = dry_run_division(copy, children, split.shards, recent)
+        report = dry_run_division(
+            copy, children, split.shards, recent, clock=lambda: context.clock.monotonic() / 1e6
+        )
         return DividedParent(
             name=name,
             shards=tuple(children),

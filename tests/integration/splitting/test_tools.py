@@ -113,7 +113,7 @@ async def test_declared_numbers_apply_only_to_a_new_state_machine(world):
 
 
 @pytest.mark.parametrize(
-    ("numbers", "message"),
+    "numbers, message",
     [
         ({"shards": {"other": 2}}, "no --machine declares"),
         ({"shards": {"visits": 0}}, "out of range"),
