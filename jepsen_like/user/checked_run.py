@@ -24,9 +24,12 @@ from jepsen_like.user.user_workload import UserWorkload, with_shard
 from raftlog.checks.audit import Audit
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.diagnosis.failure_trace import last_calls
+from raftlog.checks.division import dry_run_division
 from raftlog.checks.float_rounding import find_rounding
 from raftlog.checks.formatting import GENERAL_ADVICE
 from raftlog.checks.generate.logs import Coverage
+from raftlog.checks.lineage import join_lineage
+from raftlog.checks.replay import applier_for
 from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
@@ -95,11 +98,17 @@ def run_and_check(
         return _explain_log_defect(
             run, workload, _suspect_log(workload, groups), run_error, other_process, slow
         )
+    # A wrong division is the likeliest cause of whatever has failed after it.
+    for parent in simulation.world.groups.values():
+        if problem := _division_problem(parent, workload):
+            return CheckedRun(
+                msgspec.structs.replace(run, outcome="failed", oracle="split", problem=problem), workload
+            )
     audits: list[Audit] = []
     for group in groups:
         audit, defect = _replay(group, workload, other_process, slow, initial_globals, run)
         if defect is not None:
-            return _explain_log_defect(run, workload, group.committed_log(), defect, other_process, slow)
+            return _explain_log_defect(run, workload, _lineage(group), defect, other_process, slow)
         audits.append(audit)
     if (defect := _find_nondeterminism(simulation, audits, run)) is not None:
         return _explain_log_defect(run, workload, _suspect_log(workload, groups), defect, other_process, slow)
@@ -116,8 +125,41 @@ def run_and_check(
 
 def _suspect_log(workload: UserWorkload, groups: Sequence[SimGroup]) -> Sequence[Entry]:
     """Return the log in which to trace a failure. The log is empty if the failure points to no single shard."""
-    shard = workload.code.shard_of_all(workload.calls_before_failure)
-    return groups[shard].committed_log() if groups and shard is not None else ()
+    shard = workload.code.shard_of_all(workload.calls_before_failure, workload.shards)
+    return _lineage(groups[shard]) if len(groups) == (workload.shards or 1) and shard is not None else ()
+
+
+def _lineage(group: SimGroup) -> Sequence[Entry]:
+    """Return a group's committed entries, after those that it has inherited in splits."""
+    if (parent := group.parent) is None:
+        return group.committed_log()
+    assert parent.split is not None, f"no split has created group {group.id}"
+    return join_lineage(_lineage(parent)[: group.checker.log.inherited], parent.split, group.committed_log())
+
+
+def _with_ancestors(group: SimGroup | None) -> list[SimGroup]:
+    return [] if group is None else [group, *_with_ancestors(group.parent)]
+
+
+def _before_upgrade(group: SimGroup, workload: UserWorkload) -> Sequence[Entry]:
+    """Return the part of a group's lineage that the user's first class has applied."""
+    limits = workload.entries_of_first_class
+    if limits and group.id not in limits and group.parent is not None:
+        return _before_upgrade(group.parent, workload)
+    return _lineage(group)[: limits.get(group.id)]
+
+
+def _division_problem(parent: SimGroup, workload: UserWorkload) -> str:
+    """Verify the division of a group's state at its seal, if the group was split, and return the problem or ""."""
+    if (split := parent.split) is None or (seal := split.seal_of(parent.id)) is None or workload.has_faulted:
+        return ""
+    if len(log := _before_upgrade(parent, workload)[: seal.index]) < seal.index:
+        return ""
+    applier = applier_for(log, workload.code.machine)
+    for entry in log:
+        applier.apply(entry)
+    children, commands = split.children_of(parent.id), commands_of(log).commands
+    return dry_run_division(applier, children, split.shards, commands, clock=lambda: 0.0).problem
 
 
 def _explain_log_defect(
@@ -169,12 +211,18 @@ def _replay(
     run: Run,
 ) -> tuple[Audit, Violation | None]:
     """Replay the committed log of a group, and return the audit and the first violation found, or None."""
-    code, log = workload.code, group.committed_log()[: workload.entries_of_first_class.get(group.id)]
+    code, log = workload.code, _before_upgrade(group, workload)
+    # A parent's digests and its child's differ at the seal, which is an entry of the parent.
+    digests = {each.id: each.checker.digests for each in _with_ancestors(group)}
     audit = Audit(
         code.machine,
         invariant=None if workload.has_faulted else code.broken_invariant,
         allow_faults=code.machine_faults,
-        live=group.checker.digests,
+        live={
+            entry.index: digests[entry.group][entry.index]
+            for entry in log
+            if entry.index in digests[entry.group]
+        },
         probes=PROBE_BODIES,
         outside=initial_globals,
     )

@@ -80,7 +80,7 @@ class SimulatedClient:
         self.shared = shared
         """A dict shared by all clients of a run, in which a workload can keep its own state."""
         self.shards = shards
-        """The number of shards, or 0 if the state machine is not sharded."""
+        """The number of shards, or 0 if the state machine is not sharded. During a split, the new number."""
         self.pending_calls = 0
         self.acknowledged = 0
         self._connect = connected

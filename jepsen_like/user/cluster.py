@@ -22,10 +22,12 @@ from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.injector import Injector, SimulatedFault, TestNemesis
 from jepsen_like.user.simulation import UserSimulation
+from jepsen_like.user.user_code import check_split
 from jepsen_like.user.user_workload import UserWorkload, machines_of
 from raftlog.client import Client
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
+from raftlog.machine.division import unwrapped_class
 
 
 class SimulatedCluster(ClusterFaults[SimulatedFault]):
@@ -96,9 +98,11 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
             raise ValueError(
                 "each shard has its own leader and state: use `await cluster.leader(shard=0)` or `cluster.replicas(0)`"
             )
-        if shard is not None and not 0 <= shard < (workload.code.shards or 1):
-            raise ValueError(f"there is no shard {shard}: the test has shards={workload.code.shards}")
-        return workload.groups(self._world)[shard or 0].id
+        if shard is not None and not 0 <= shard < (workload.shards or 1):
+            raise ValueError(f"there is no shard {shard}: the test has shards={workload.shards}")
+        if splits := self._world.listed.splits:
+            return splits[-1].group_of_shard((shard or 0) % splits[-1].shards)
+        return workload.groups(self._world)[(shard or 0) % (workload.code.shards or 1)].id
 
     @property
     def time(self) -> float:
@@ -137,6 +141,21 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
         The client connects on its first call.
         """
         return self._run.new_client()
+
+    async def split(self, shards: int) -> None:
+        """Split the state machine into a multiple of its shards, and wait until the split has finished.
+
+        The mark needs `shards=1` or more. Run the split as a task to make calls and inject faults meanwhile.
+        """
+        run, workload = self._run, self._run.user_workload
+        if workload.shards != workload.code.shards and not run.is_split_into(workload.shards):
+            raise RuntimeError(f"the split into {workload.shards} shards has not finished: await it first")
+        check_split(
+            unwrapped_class(workload.groups(run.world)[0].machines.class_at(-1)), workload.shards, shards
+        )
+        self.timeline.note(f"split into {shards} shards")
+        run.begin_split(shards)
+        await run.world.wait_until(round(run.limit * 1e6), lambda: run.is_split_into(shards))
 
     # -- faults
 
@@ -268,7 +287,7 @@ class TestRun(UserSimulation):
         self.injector = Injector(self.world, self.test_nemesis, workload)
         self.random = self.world.random_for("test")
         self._body = body
-        self._limit = limit / 1e6
+        self.limit = limit / 1e6
         self._clients: asyncio.TaskGroup | None = None
         self._finished = asyncio.Event()
         self._checked = False
@@ -312,14 +331,14 @@ class TestRun(UserSimulation):
             self._finished.set()
 
     async def _run_body(self) -> None:
-        limit = asyncio.timeout(self._limit)
+        limit = asyncio.timeout(self.limit)
         try:
             async with limit:
                 await self._body()
         except TimeoutError:
             if limit.expired():
                 raise Violation(
-                    "test", f"the test has not ended after {self._limit:g} virtual seconds"
+                    "test", f"the test has not ended after {self.limit:g} virtual seconds"
                 ) from None
             raise
 

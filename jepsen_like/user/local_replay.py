@@ -72,7 +72,7 @@ def run_script(code: UserCode, actions: Actions) -> ScriptResult:
     result.acknowledged = workload.acknowledged
     if result.violation is not None and result.violation.oracle != "invariant":
         result.calls_before_failure = workload.calls_before_failure or workload.recording.last_calls(None)
-        if code.shard_of_all(result.calls_before_failure) != result.shard:
+        if code.shard_of_all(result.calls_before_failure, code.shards) != result.shard:
             result.log, result.calls_before_failure = [], []
     return result
 

@@ -110,6 +110,7 @@ class SimulationFailed(Portable, AssertionError):
     - `sealed`: a command used a clock, randomness, the environment, files, sockets, threads or processes, or
       depends on a value that its module read from those at import time.
     - `rollback`: a command changed the state and then raised a declared error.
+    - `split`: the state could not be divided, or its division lost, duplicated or misplaced data.
     - `fault`: a command or query raised an undeclared exception.
     - `result`: a result or event does not match its annotation.
     - `rounding`: an integer argument above 2**53 was converted to a float and back.

@@ -57,6 +57,7 @@ def simulate(
     minutes: float | None = None,
     nodes: int = 3,
     shards: int = 0,
+    split_to: int = 0,
     clients: int = 3,
     rate: float = 10.0,
     span: str = "30s",
@@ -116,6 +117,8 @@ def simulate(
         shards: the number of shards, each with up to 3 replicas. With more than 3 nodes, replicas move during the
             faults (the fault `drain`). `invariant` sees the replicas of one shard at a time, and `model` and `check`
             see the calls to all shards. `span` and the times of faults count from when the shards have leaders.
+        split_to: a multiple of `shards`, which is then 1 by default. A split into this many shards begins in the
+            first half of `span`, and must finish.
         clients: the number of clients.
         rate: the average number of actions per client and virtual second.
         span: the virtual time during which the workload runs and faults are injected.
@@ -150,7 +153,7 @@ def simulate(
     Raises:
         SimulationFailed: a check failed. The message names the check and the seed.
         SimulationInvalid: no check failed, but the runs are inconclusive.
-        MachineRefused: raftlog cannot run or shard the state machine class.
+        MachineRefused: raftlog cannot run, shard or split the state machine class.
         ValueError: an argument is invalid.
 
     Example:
@@ -161,6 +164,7 @@ def simulate(
     """
     __tracebackhide__ = True  # pytest ends its traceback at the user's own line
     # Validate all arguments before the first run. Without a workload, calls are generated from annotations.
+    shards = shards or (1 if split_to else 0)
     options = plan_options(
         nodes=nodes, clients=clients, span=span, deadline=deadline, faults=faults, shards=shards
     )
@@ -180,6 +184,7 @@ def simulate(
         afterwards=afterwards,
         machine_faults=machine_faults,
         shards=shards,
+        split_to=split_to,
     )
     if actions is not None:
         return _run_actions(code, actions)

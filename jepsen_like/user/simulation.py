@@ -14,15 +14,18 @@ from jepsen_like.user.user_workload import UserWorkload
 from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.calls import CallError
+from raftlog.machine.groups import MachineNotChanged
+from raftlog.node.splitting.driver import CANNOT_BE_DIVIDED
 from raftlog.testing.network import NetworkConditions
 
 _SPEC = "user"
 """The key of the user's class in `World.classes`."""
 _SETUP_TIMEOUT: Micros = 120_000_000
+_SPLIT_POLL: Micros = 100_000
 
 
 class UserSimulation(Simulation):
-    """A simulation that adds the shards, if there are any, before clients and faults begin."""
+    """A simulation that adds the shards, if there are any, before clients and faults begin, and splits them."""
 
     def __init__(self, plan: Plan, workload: UserWorkload, watch: Watch | None = None) -> None:
         super().__init__(plan, watch=watch, workload=workload)
@@ -30,6 +33,8 @@ class UserSimulation(Simulation):
         self.given_plan = plan
         """The plan that repeats the run. In `plan`, the faults are postponed by the time it took to add the shards."""
         self._is_adding = False
+        self._split_requested_at: ObservedNode | None = None
+        """The node that is handling a request to begin the split."""
 
     async def _start(self) -> None:
         await super()._start()
@@ -43,6 +48,39 @@ class UserSimulation(Simulation):
         world.network.conditions, now = plan.weather, self.loop.micros
         faults = tuple(replace(fault, at=now + fault.at) for fault in plan.faults)
         self.plan = world.plan = replace(plan, span=now + plan.span, faults=faults)
+        if shards := self.user_workload.code.split_to:
+            delay = world.random_for("split").randint(plan.span // 10, plan.span // 2)
+            world.call_later(delay, partial(self.begin_split, shards))
+
+    def begin_split(self, shards: int) -> None:
+        """Split the state machine in the background. The run fails if its state cannot be divided."""
+        workload = self.user_workload
+        workload.shards = self.world.wanted_shards[workload.code.sharded_name] = shards
+        for client in workload.clients:
+            client.shards = shards
+        self._poll_split(shards)
+
+    def is_split_into(self, shards: int) -> bool:
+        return any(split.shards == shards and split.finished_at for split in self.world.listed.splits)
+
+    def _poll_split(self, shards: int) -> None:
+        world, listed = self.world, self.world.listed
+        if self.is_split_into(shards) or world.problem is not None or world.trace.closed:
+            return
+        for problem in (*dict(listed.cancelled_splits).values(), *(split.problem for split in listed.splits)):
+            if CANNOT_BE_DIVIDED in problem:
+                world.fail_run(Violation("split", problem))
+                return
+        host = world.leader()
+        if not listed.is_splitting and host and host.node and host.node is not self._split_requested_at:
+            self._split_requested_at = host.node
+            host.run_in_background(partial(self._request_split, host.node, shards))
+        world.call_later(_SPLIT_POLL, partial(self._poll_split, shards))
+
+    async def _request_split(self, node: ObservedNode, shards: int) -> None:
+        with suppress(CallError, MachineNotChanged):  # a fault may leave too few nodes for a while
+            await node.splits.begin(self.user_workload.code.sharded_name, shards)
+        self._split_requested_at = None
 
     def _poll_shards(self) -> bool:
         """Request the shards if necessary, and return whether all of them have a leader."""

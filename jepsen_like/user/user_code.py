@@ -8,6 +8,7 @@ from jepsen_like.check import Finding, History, Model
 from jepsen_like.user.client import SimulatedClient
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
+from raftlog.machine.division import why_not_divisible
 from raftlog.machine.method import Method
 from raftlog.machine.naming import default_name
 from raftlog.machine.serialization import MachineRefused, as_tuple
@@ -42,6 +43,7 @@ class UserCode:
         machine_faults: bool = False,
         generates_calls: bool = False,
         shards: int = 0,
+        split_to: int = 0,
     ) -> None:
         """Validate and store arguments of `simulate`.
 
@@ -61,6 +63,9 @@ class UserCode:
         self.shards = shards
         self.sharded_name = default_name(type(machine()).name) if shards else ""
         self.machine = machine
+        self.split_to = split_to
+        if split_to:
+            check_split(type(machine()), shards, split_to)
         self.workload = workload
         self.rate = rate
         optional_arguments: dict[str, object] = {
@@ -105,12 +110,12 @@ class UserCode:
         checks_history = self.model is not None or self.check is not None
         return checks_history and (self._records_all or f in self._recorded_methods)
 
-    def shard_of_all(self, calls: Sequence[SeenCall]) -> int | None:
-        """Return the one shard that ran all these calls, or None. A state machine without shards counts as shard 0."""
-        if self.shards <= 1:
+    def shard_of_all(self, calls: Sequence[SeenCall], total: int) -> int | None:
+        """Return the one shard of `total` that ran all these calls, or None. Without shards, return 0."""
+        if total <= 1:
             return 0
         try:
-            shards = {shard_of_call(type(self.machine()), call.body, self.shards) for call in calls}
+            shards = {shard_of_call(type(self.machine()), call.body, total) for call in calls}
         except NotShardable:
             return None
         return shards.pop() if len(shards) == 1 else None
@@ -129,6 +134,18 @@ class UserCode:
             raise
         except Exception as error:  # noqa: BLE001 - any exception of the user's invariant is a violation
             return describe(error)
+
+
+def check_split(machine: type[StateMachine], shards: int, new_shards: int) -> None:
+    """Raise ValueError or MachineRefused unless a split can be simulated."""
+    if not shards:
+        raise ValueError("only a sharded state machine can be split here: pass shards=1 or more")
+    if not shards < new_shards <= MAX_SHARDS or new_shards % shards:
+        raise ValueError(
+            f"cannot split into {new_shards} shards: give a larger multiple of {shards}, up to {MAX_SHARDS}"
+        )
+    if reason := why_not_divisible(machine):
+        raise MachineRefused(reason)
 
 
 def _source(value: object) -> str:

@@ -60,6 +60,8 @@ class UserWorkload:
         allow_faults = code.machine_faults and not code.generates_calls
         self.monitored = monitored_machines(code.machine, self._report, allow_faults=allow_faults)
         self.machine = _FirstMachine if code.shards else self.monitored
+        self.shards = code.shards
+        """The number of shards, or the number that the latest split has asked for."""
         self.recording = Recording(code.records)
         self.shared: dict[str, Any] = {}
         self.clients: list[SimulatedClient] = []
@@ -89,7 +91,7 @@ class UserWorkload:
     def add_class(self, world: "World", machine: type[StateMachine]) -> int:
         """Make a new version of the user's class available to the nodes, and return its index."""
         monitored = monitored_successor(machine, self._report, allow_faults=self.code.machine_faults)
-        for group in self.groups(world):
+        for group in world.live_groups[1:] if self.code.shards else [world.first]:
             self.entries_of_first_class.setdefault(group.id, len(group.checker.log))
             group.machines.add(monitored)
         # A host has one index for all its groups.
@@ -103,7 +105,7 @@ class UserWorkload:
 
     def client(self, name: str, connected: Callable[[], Any]) -> SimulatedClient:
         """Create and register a client for this run."""
-        client = SimulatedClient(name, connected, self.recording, self.shared, self.code.shards)
+        client = SimulatedClient(name, connected, self.recording, self.shared, self.shards)
         self.clients.append(client)
         return client
 
@@ -112,7 +114,9 @@ class UserWorkload:
         return _calling(caller, self.code.sharded_name) if self.code.shards else caller
 
     def groups(self, world: "World") -> list[SimGroup]:
-        """Return the shards in order, or else group 0."""
+        """Return the shards in order, or else group 0. The parents of started children are left out."""
+        if splits := world.listed.splits:
+            return [world.groups[id] for id in splits[-1].serving_groups]
         return world.live_groups[1:] if self.code.shards else [world.first]
 
     def begin(self, world: "World") -> None:
@@ -203,7 +207,7 @@ class UserWorkload:
         )
 
     async def _audit(self, caller: Caller) -> None:
-        for shard in range(self.code.shards):
+        for shard in range(self.shards):
             await _calling(caller, shard_name(self.code.sharded_name, shard)).call(Probe.jepsen_like_write)
         if self.code.afterwards is not None:
             await self.run_afterwards(caller.name, _connected(self.routed(caller)))

@@ -178,12 +178,18 @@ class Audit:
             self._restored(original)
         return self.defect
 
-    def _applier(self, around: CommandWrapper = lambda machine, body, context, run: run()) -> Applier:
-        return applier_for(self._log, stepped_factory(self._make, around, self._probes))
+    def _applier(
+        self, around: CommandWrapper = lambda machine, body, context, run: run(), at: int = 0
+    ) -> Applier:
+        """Return an applier in the group of the entry at index `at`, which a split may have changed."""
+        return applier_for(
+            self._log[at - 1 : at] if at else self._log, stepped_factory(self._make, around, self._probes)
+        )
 
     def _restored(self, original: Applier) -> Applier:
         """Return a replica restored from a snapshot of `original`, and check that its state and query results match."""
-        applier, where = self._applier(self._time_command), f"the state after entry {original.applied.index}"
+        applier = self._applier(self._time_command, original.applied.index)
+        where = f"the state after entry {original.applied.index}"
         try:
             snapshot = b"".join(original.write(original.capture()))
             applier.restore([snapshot])
@@ -221,7 +227,10 @@ class Audit:
 
     def _check_entry(self, original: Applier, restored: Applier | None, entry: Entry) -> None:
         """Apply an entry to the original and the restored replica, and compare their results, effects and states."""
+        begins_child = entry.group != original.group
         results = original.apply(entry)
+        if begins_child:  # the split has changed the state without a command
+            self._hash_before, self._view = self._hashes.hash(original.machine), None
         self.digests.append(original.digest)
         if original.timer_changes:
             self.changed_timers.add(entry.index)

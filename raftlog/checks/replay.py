@@ -14,9 +14,11 @@ import msgspec
 import xxhash
 
 from raftlog.checks.detectors.divergence import RecordedLine, recording
+from raftlog.checks.lineage import LineageApplier
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import share_handlers
 from raftlog.machine.protocols import BindsToSessions, KeepsTimes, LogClock, ReadsLogClock
 from raftlog.machine.result import Kind, Result
@@ -118,6 +120,7 @@ def subclass_for(machine: StateMachine, wrapper: type[W]) -> Callable[..., W]:
     """Return a subclass of `wrapper` with the class attributes of `machine`, such as its name and version."""
     attributes = ("name", "version", "checked_from", "emits")
     subclass = type(wrapper.__name__, (wrapper,), {name: getattr(machine, name) for name in attributes})
+    subclass._wrapped_class = unwrapped_class(type(machine))  # type: ignore[attr-defined]
     share_handlers(type(machine), subclass)
     return subclass
 
@@ -146,7 +149,7 @@ def stepped_factory(
 
 def applier_for(log: Sequence[Entry], make: Callable[[], StateMachine]) -> Applier:
     """Return a new applier in the group of a log. The group is part of the seed of `Context.random`."""
-    return Applier(make, group=log[0].group if log else META_GROUP)
+    return LineageApplier(make, group=log[0].group if log else META_GROUP)
 
 
 def apply_with_hook(

@@ -51,6 +51,11 @@ class Owns:
         return shard_of_key(key, self._shards) in self._kept
 
 
+def unwrapped_class(machine: type[StateMachine]) -> type[StateMachine]:
+    """Return the class that has the shard keys and marks: the user's class, if a test has wrapped it to observe it."""
+    return getattr(machine, "_wrapped_class", machine)
+
+
 def declares_division(machine: type[StateMachine]) -> bool:
     """Return whether a class has any mark or hook, apart from a hook that it inherits from a ready-made class."""
     return bool(_marked_attributes(machine)) or any(
@@ -102,6 +107,8 @@ def why_not_divisible(machine: type[StateMachine]) -> str | None:
 
 def keep_keys(machine: StateMachine, owns: Owns) -> None:
     """Remove the other children's keys from a state. Raises NotDivisible, or whatever the class raises."""
+    while unwrapped_class(type(machine)) is not type(machine):
+        machine = vars(machine)["inner"]
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
     for name in attributes_marked(type(machine), ByKey):

@@ -12,7 +12,7 @@ import msgspec
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
-from raftlog.machine.division import NotDivisible, Owns, keep_keys
+from raftlog.machine.division import NotDivisible, Owns, keep_keys, unwrapped_class
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, shard_of
 from raftlog.machine.timer_table import Timer
@@ -69,7 +69,8 @@ class Division:
 
     def _keeps_timer(self, copy: Applier, part: set[int], timer: Timer) -> bool:
         try:
-            shard = shard_of(call_in(copy.class_versions.newest, timer.call), timer.call, self._shards)
+            call = call_in(unwrapped_class(copy.class_versions.newest), timer.call)
+            shard = shard_of(call, timer.call, self._shards)
         except MalformedCall:
             shard = -1
         except NotShardable as error:

@@ -28,7 +28,7 @@ from raftlog.core.split import (
 )
 from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
-from raftlog.machine.division import why_not_divisible
+from raftlog.machine.division import unwrapped_class, why_not_divisible
 from raftlog.machine.groups import Groups, ListRevision, MachineNotChanged
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Refusal
@@ -40,6 +40,8 @@ from raftlog.node.placement.steering import check_capacity
 from raftlog.node.splitting import steps
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
+CANNOT_BE_DIVIDED = "cannot be divided"
+"""Part of each problem that the class or its state has caused, rather than a failure of nodes."""
 ATTEMPT_TIMEOUTS = 20
 """Election timeouts after which an attempt is withdrawn. Each megabyte of the parent adds a second."""
 _RETRY_TIMEOUTS = 5
@@ -117,6 +119,7 @@ class SplitDriver:
             raise CallFailed(
                 "split", Refusal(f"this node has not loaded the class of {name}: ask another node")
             )
+        machine = unwrapped_class(machine)
         if reason := why_not_shardable(machine) or why_not_divisible(machine):
             raise MachineNotChanged(reason)
         split = Split(
@@ -300,7 +303,7 @@ class SplitDriver:
             cause = next(
                 failures, "its replicas got different results: test the class with raftlog.check_machine"
             )
-            problem = f"{name} cannot be divided: {cause}"
+            problem = f"{name} {CANNOT_BE_DIVIDED}: {cause}"
             if not split.seals:
                 await self._cancel(listed, split, problem)
                 return
