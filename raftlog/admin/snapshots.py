@@ -5,11 +5,12 @@ the snapshot with `fetch_manifest` and `fetch_parts`, which verify what they rec
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from typing import Protocol
 
 from raftlog.admin import SnapshotProgress, TakenSnapshot, Unreachable
 from raftlog.core.ids import ClusterId, GroupId, Index
+from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.storage.errors import LogDamaged, StorageRefused
 from raftlog.storage.snapshots import Manifest
 from raftlog.storage.snapshots.manifest import decode_manifest
@@ -18,6 +19,7 @@ from raftlog.transport.peer.bulk import PieceSize
 _POLL_SECONDS = 0.1
 _RETRY_SECONDS = 0.5
 _PIECE_TRIES = 5
+_MAX_HEAD_BYTES = 8 << 20
 _WRITING_STALL_SECONDS = 3_600.0
 """How long a snapshot may be in progress without growing: a worker process replays the log before it writes."""
 
@@ -142,6 +144,27 @@ async def fetch_parts(
         if not part.matches(whole):
             raise BadResponse(f"{address} gave part {number} of {manifest} damaged")
         yield whole
+
+
+async def read_head(
+    address: str, group: GroupId, parts: AsyncIterator[bytes]
+) -> tuple[SnapshotHead, list[bytes]]:
+    """Read the head of a snapshot. Return the head and the parts consumed, usually one.
+
+    Raises:
+        BadResponse: the head of the snapshot is unreadable.
+    """
+    fetched: list[bytes] = []
+    problem = "it is empty"
+    async for part in parts:
+        fetched.append(part)
+        try:
+            return StreamReader(fetched).head(), fetched
+        except SnapshotRefused as error:
+            problem = str(error)
+            if sum(map(len, fetched)) > _MAX_HEAD_BYTES:
+                break
+    raise BadResponse(f"{address} gave a snapshot of group {group} that cannot be read: {problem}")
 
 
 async def _fetch_piece(

@@ -11,6 +11,7 @@ import msgspec
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.client.blocking import BlockingCalls
 from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.split import public_name
 from raftlog.machine.calls import CallError, call_error
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
@@ -110,7 +111,7 @@ def listed_machine_loader(
     except BadMachine as error:
         raise click.UsageError(str(error)) from error
     overrides = {name or default_name(machine.name): machine for name, machine in loaded}
-    names = [group.machine_name for group in listed.groups if not group.shard]
+    names = list(dict.fromkeys(public_name(group.name) for group in listed.groups))
     if unknown := sorted(set(overrides) - {*names, *listed.removed_names}):
         raise click.UsageError(
             f"the cluster has no state machine {unknown[0]!r} other than its first; it has: "
@@ -122,13 +123,13 @@ def listed_machine_loader(
             return load_listed_machine(group, overrides)
         except BadMachine as error:
             raise click.UsageError(
-                f"the state machine {group.machine_name}: {error}. After the first state machine's flag, --machine "
-                f"{group.machine_name}=module:Class names its class"
+                f"the state machine {public_name(group.name)}: {error}. After the first state machine's flag, "
+                f"--machine {public_name(group.name)}=module:Class names its class"
             ) from error
 
     # Import every class now, so that a missing one is reported before any work starts.
     for listed_group in listed.groups:
-        if not listed_group.shard:
+        if not (listed_group.shard or listed_group.is_first):
             load(listed_group)
     return load
 

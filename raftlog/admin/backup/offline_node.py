@@ -149,6 +149,8 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
     offline_groups = []
     for log in groups:
         snapshot = await _newest_intact_snapshot(snapshots, log.group, damage)
+        if snapshot is not None and _is_rejected_first_state(listed.find(log.group), snapshot):
+            snapshot = None
         records = None if log.fenced else results.records_of(log.group)
         offline_groups.append(
             OfflineGroup(log=log, snapshot=snapshot, skipped=skipped.get(log.group, ()), records=records)
@@ -168,6 +170,16 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
         listed=listed,
         damage=tuple(damage),
     )
+
+
+def _is_rejected_first_state(listed: ListedGroup | None, snapshot: Manifest) -> bool:
+    """Return whether a child's snapshot is from a withdrawn attempt, or differs from the majority's state."""
+    if listed is None or (birth := listed.birth) is None:
+        return False
+    # A restored child may have a substitute for its first state.
+    is_restored = snapshot.meta.membership.membership.restored_at >= birth.seal.index
+    is_first = snapshot.meta.last.index <= birth.seal.index and not is_restored
+    return is_first and (snapshot.meta.last, snapshot.digest) != (birth.seal, birth.digest)
 
 
 async def _newest_intact_snapshot(snapshots: Snapshots, group: GroupId, damage: list[str]) -> Manifest | None:

@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import count
@@ -16,6 +16,7 @@ import msgspec
 from raftlog import __version__
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.admin.backup.format import Header
+from raftlog.admin.backup.splits import has_lost_keys, required_entry
 from raftlog.admin.backup.writer import BackupWriter
 from raftlog.admin.codec import ListedMachine
 from raftlog.admin.snapshots import (
@@ -24,12 +25,12 @@ from raftlog.admin.snapshots import (
     SnapshotReader,
     fetch_manifest,
     fetch_parts,
+    read_head,
     take_snapshot,
 )
 from raftlog.admin.status import NodeStatuses, StatusSource, cluster_statuses
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Index
-from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader
 from raftlog.storage.snapshots import Manifest
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
@@ -37,9 +38,8 @@ from raftlog.util.failpoints import INERT, Failpoints
 _RETRY_SECONDS = 0.5
 _MAX_BROKEN_TRANSFERS = 10
 """How many downloads of a group may fail after starting, before the backup is abandoned."""
-_MAX_HEAD_BYTES = 8 << 20
 _MAX_ATTEMPTS = 10
-"""How often a backup starts over while state machines are being added or removed."""
+"""How often a backup starts over while state machines are being added, removed or split."""
 
 
 class CannotBackUp(Exception):
@@ -118,8 +118,9 @@ async def back_up(
     memory at a time.
 
     Group 0 comes first, and the list in its snapshot determines which groups follow. If one of those groups is
-    removed before it is copied, the backup starts over. `on_note` receives the reason when the backup begins to
-    wait for a placed group.
+    removed before it is copied, or has released its state after a split, the backup starts over. A parent that is only
+    sealed still has every write from before the backup. `on_note` receives the reason when the backup begins to wait
+    for a placed group.
 
     Raises:
         CannotBackUp: no node can provide some group's state.
@@ -253,6 +254,7 @@ class _GroupCopy:
         self._operator = operator
         self._cluster = cluster
         self._group = group
+        self._required = required_entry(cluster.listed, group).index
         self._writer = writer
         self._options = options
         self._on_progress = on_progress
@@ -297,13 +299,15 @@ class _GroupCopy:
     def _lacks_snapshot(self) -> bool:
         """Return whether the group is one of several and has no snapshot on any node, as is common when idle."""
         has_snapshot = any(
-            replica.snapshot and self._is_established(status, replica)
+            replica.snapshot >= max(self._required, 1) and self._is_established(status, replica)
             for _, status, replica in self._candidates()
         )
         return not has_snapshot and any(len(status.machines) > 1 for status in self._cluster.members.values())
 
     def _is_established(self, status: StatusReply, replica: GroupStatus) -> bool:
         """Return False for a replica that is arriving, is leaving or was left behind, which may be empty or stale."""
+        if replica.applied < self._required:
+            return False
         placed = self._cluster.placed(self._group)
         node = status.node_id
         return placed is None or (node in placed.nodes and node in placed.wanted and not replica.outsider)
@@ -360,6 +364,7 @@ class _GroupCopy:
         if self._cluster.placed(self._group) is not None:
             # Since this status, the replica may have been deleted and created again.
             min_index = replica.applied if self._takes_snapshot else replica.snapshot
+        min_index = max(min_index, self._required)
         linearizable = not (self._options.latest and self._is_established(status, replica))
         if self._takes_snapshot or linearizable:
             snapshot = await take_snapshot(
@@ -391,7 +396,11 @@ class _GroupCopy:
             self._report(node, fetching=True, done=done, total=manifest.size)
 
         async with aclosing(fetch_parts(self._operator, address, manifest, on_bytes=report)) as parts:
-            fetched = await self._begin_file(address, manifest, parts) if self._group == META_GROUP else []
+            head, fetched = await read_head(address, self._group, parts)
+            if self._group == META_GROUP:
+                self._begin_file(manifest, head.groups or NO_GROUPS)
+            elif has_lost_keys(self._cluster.listed, self._group, head.seal):
+                raise _MachinesChanged
             self._writer.add_manifest(manifest)
             numbers = count(1)
             while fetched:
@@ -399,19 +408,15 @@ class _GroupCopy:
             async for part in parts:
                 self._writer.add_part(manifest, next(numbers), part)
 
-    async def _begin_file(self, address: str, manifest: Manifest, parts: AsyncIterator[bytes]) -> list[bytes]:
-        """Restart the file with a header for the groups that group 0's snapshot lists.
-
-        Return the snapshot parts that were fetched to read that list.
-        """
+    def _begin_file(self, manifest: Manifest, groups: GroupList) -> None:
+        """Restart the file with a header for the groups that group 0's snapshot lists."""
         cluster = self._cluster
-        cluster.listed, fetched = await _read_group_list(address, parts)
+        cluster.listed = groups
         cluster.listed_at = manifest.meta.last.index
         listed = {META_GROUP, *(group.id for group in cluster.listed.groups)}
         if not self._takes_snapshot and listed != cluster.present_groups():
             raise _MachinesChanged
         self._writer.restart(msgspec.structs.replace(self._writer.header, groups=cluster.groups()))
-        return fetched
 
     def _report(self, node: str, *, fetching: bool, done: int, total: int | None = None) -> None:
         if fetching or done:
@@ -419,22 +424,3 @@ class _GroupCopy:
         self._on_progress(
             BackupProgress(node=node, group=self._group, fetching=fetching, done=done, total=total)
         )
-
-
-async def _read_group_list(address: str, parts: AsyncIterator[bytes]) -> tuple[GroupList, list[bytes]]:
-    """Read the group list from the head of group 0's snapshot. Return the list and the parts consumed, usually one.
-
-    Raises:
-        BadResponse: the head of the snapshot is unreadable.
-    """
-    fetched: list[bytes] = []
-    problem = "it is empty"
-    async for part in parts:
-        fetched.append(part)
-        try:
-            return StreamReader(fetched).head().groups or NO_GROUPS, fetched
-        except SnapshotRefused as error:
-            problem = str(error)
-            if sum(map(len, fetched)) > _MAX_HEAD_BYTES:
-                break
-    raise BadResponse(f"{address} gave a snapshot of group {META_GROUP} that cannot be read: {problem}")

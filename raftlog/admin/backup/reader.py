@@ -28,6 +28,7 @@ from raftlog.admin.backup.format import (
     Header,
     decode_block_head,
 )
+from raftlog.admin.backup.splits import has_lost_keys, required_entry
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.core.versions import LEVEL, Versions
@@ -35,6 +36,7 @@ from raftlog.machine.naming import group_label
 from raftlog.machine.outbox import has_unhandled_events
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
+from raftlog.machine.seal import Seal
 from raftlog.machine.timer_table import is_chunk_of_timers
 from raftlog.storage.errors import LogDamaged, StorageRefused
 from raftlog.storage.snapshots import Manifest
@@ -199,6 +201,13 @@ class GroupState(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the state has events for handlers, which a restored cluster keeps on hold too."""
     listed: GroupList = NO_GROUPS
     """The cluster's additional groups. Set only for group 0."""
+    seal: Seal | None = None
+
+    def fits(self, listed: GroupList) -> bool:
+        """Return whether the state is neither too old nor too new for the splits in a group list."""
+        return self.last.index >= required_entry(listed, self.group).index and not has_lost_keys(
+            listed, self.group, self.seal
+        )
 
     @property
     def machine(self) -> str:
@@ -260,6 +269,11 @@ def _check_groups(file: Path, contents: BackupContents) -> None:
             f"the backup {file} holds the groups {held}, and its cluster had {expected} "
             f"({', '.join(map(listed.name_of, expected))}): take another one, with the release that the cluster runs"
         )
+    if unfit := [listed.name_of(state.group) for state in contents.groups if not state.fits(listed)]:
+        raise BackupRefused(
+            f"the backup {file} has {unfit[0]} from another stage of a split than its other state machines: take "
+            "another one, with the release that the cluster runs"
+        )
 
 
 def _check_state(
@@ -296,6 +310,7 @@ def _check_state(
         has_timers=has_timers,
         has_unhandled_events=has_events,
         listed=head.groups or NO_GROUPS,
+        seal=head.seal,
     )
 
 

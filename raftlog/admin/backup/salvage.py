@@ -14,14 +14,19 @@ from raftlog import __version__
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, initial_log
 from raftlog.admin.backup.reader import BackupContents, BackupReader
+from raftlog.admin.backup.splits import fit_to_list, turn_into_child
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
-from raftlog.core.entry import EntryKind, create_entry
+from raftlog.core.entry import Entry, EntryKind, create_entry, decode_commands
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index
+from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import NewerCommandVersion
-from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.division import NotDivisible
+from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader
+from raftlog.machine.seal import SEAL, SealAction, decode_seal_change
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
@@ -59,7 +64,11 @@ class EarlierBackup(msgspec.Struct, frozen=True):
     def groups_ahead(self, survivors: Mapping[Path, OfflineNode]) -> set[GroupId]:
         """Return the placed groups of which the backup has at least as much as any survivor."""
         best = best_survivors(survivors)
-        surviving = {group: offline.last for group, (_, offline) in best.items() if not offline.why_unusable}
+        surviving = {
+            group: offline.last
+            for group, (directory, offline) in best.items()
+            if not offline.why_unusable and _has_keys(directory, offline)
+        }
         return {
             state.group
             for state in self.contents.groups
@@ -71,19 +80,24 @@ class EarlierBackup(msgspec.Struct, frozen=True):
         with self.file.open("rb") as source:
             reader = BackupReader(source, str(self.file))
             manifest = next(manifest for manifest in reader.manifests() if manifest.group == group)
-            writer.add_manifest(manifest)
-            for number, part in enumerate(reader.parts_after(manifest), start=1):
-                writer.add_part(manifest, number, part)
+            writer.add_group(manifest, reader.parts_after(manifest))
         return manifest
 
 
 def coverage_of(survivors: Mapping[Path, OfflineNode], listed: GroupList) -> dict[GroupId, Coverage]:
-    """Return how much the survivors have of each placed group in `listed`."""
+    """Return how much the survivors have of each placed group in `listed`, except replaced parents."""
     best, coverage = best_survivors(survivors), {}
     intact = {node.identity.node for node in survivors.values() if not node.damage}
     for group, placement in listed.placements.items():
+        if replacing_split(listed.splits, group) is not None:
+            continue
         coverage[group] = Coverage.MISSING
-        if group not in best or (offline := best[group][1]).why_unusable:
+        if (parent := _substitute_parent(best, listed, group)) is not None:
+            # A voter that has the seal and not the child has stopped just as the child began.
+            is_recent = parent[1].last >= placement.floor and not intact.isdisjoint(placement.nodes)
+            coverage[group] = Coverage.MINORITY if is_recent else Coverage.OUTDATED
+            continue
+        if group not in best or (offline := best[group][1]).why_unusable or not _has_keys(*best[group]):
             continue
         replicas = [
             (node.identity.node, replica)
@@ -106,6 +120,31 @@ def coverage_of(survivors: Mapping[Path, OfflineNode], listed: GroupList) -> dic
                 Coverage.MINORITY if has_voter and offline.last >= placement.floor else Coverage.OUTDATED
             )
     return coverage
+
+
+def _substitute_parent(
+    best: Mapping[GroupId, tuple[Path, OfflineGroup]], listed: GroupList, child: GroupId
+) -> tuple[Path, OfflineGroup] | None:
+    """Return the parent from which to build a child that has no surviving state, if the parent still has the keys."""
+
+    def has_state(group: GroupId) -> bool:
+        return group in best and not best[group][1].why_unusable and best[group][1].last != NOTHING
+
+    if (entry := listed.find(child)) is None or entry.birth is None or has_state(child):
+        return None
+    parent = entry.birth.parent
+    return best[parent] if has_state(parent) and _has_keys(*best[parent]) else None
+
+
+def _has_keys(directory: Path, offline: OfflineGroup) -> bool:
+    """Return False if a group's snapshot was taken after the group had released its state."""
+    if offline.snapshot is None:
+        return True
+    try:
+        seal = StreamReader(read_snapshot(directory, offline.snapshot)).head().seal
+    except (UnusableFile, SnapshotRefused):
+        return True  # the replay reports the error
+    return seal is None or not seal.is_released
 
 
 def best_survivors(survivors: Mapping[Path, OfflineNode]) -> dict[GroupId, tuple[Path, OfflineGroup]]:
@@ -158,7 +197,8 @@ async def salvage(
     file. If this process is killed, the next salvage to the same name removes that scratch directory.
 
     The backup has the groups that the rebuilt group 0 lists. A group of which nothing has survived starts empty,
-    but a placed group only if `accept_loss` names it.
+    but a placed group only if `accept_loss` names it. A child that has not reached the survivors is built from its
+    parent.
 
     Args:
         directory: a node's data directory.
@@ -185,26 +225,53 @@ async def salvage(
     best = best_survivors(survivors)
     header = Header(cluster=offline.cluster, taken_at=clock.wall(), release=__version__, groups=tuple(best))
 
-    async def write(source: Path, group: OfflineGroup, make: Callable[[], StateMachine]) -> Applier:
+    async def write(
+        source: Path, group: OfflineGroup, make: Callable[[], StateMachine], child: ListedGroup | None = None
+    ) -> Applier:
+        """Write the state of a group, or the part of it that belongs to a child."""
         with scratch_folder(file) as folder:
             (folder / "files").mkdir()
-            applier = _replay(source, group, make, on_entry, on_warning, folder / "files")
+            applier = _replay(
+                source,
+                group,
+                make,
+                on_entry,
+                on_warning,
+                folder / "files",
+                keeps_keys=child is not None or group.group != META_GROUP,
+            )
+            membership = group.membership
+            if child is not None:
+                try:
+                    turn_into_child(applier, listed, child.id)
+                except NotDivisible as error:
+                    raise CannotSalvage(str(error)) from error
+                membership = MembershipAt(
+                    0, msgspec.structs.replace(child.membership, versions=applier.versions)
+                )
+            elif membership.index > applier.applied.index:
+                membership = MembershipAt(
+                    0, msgspec.structs.replace(membership.membership, versions=applier.versions)
+                )
             if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
                 applier.apply(
                     create_entry(group=group.group, at=_FIRST, kind=EntryKind.NO_OP, log_time=header.taken_at)
                 )
-            if group.group == META_GROUP:
+            if applier.group == META_GROUP:
                 # A damaged log may end before the latest group list.
                 applier.adopt_group_list(latest_list(survivors))
                 writer.restart(_with_groups(header, applier.group_list))
+            fit_to_list(
+                applier, applier.group_list if applier.group == META_GROUP else listed, header.taken_at
+            )
             manifest = await write_state(
                 writer,
                 applier.write_shared(applier.capture()),
                 applier.digest,
                 folder=folder,
                 id=SnapshotId(clock.entropy()),
-                group=group.group,
-                meta=SnapshotMeta(applier.applied, group.membership, applier.log_time),
+                group=applier.group,
+                meta=SnapshotMeta(applier.applied, membership, applier.log_time),
                 failpoints=failpoints,
             )
         written.append(manifest)
@@ -215,13 +282,24 @@ async def salvage(
         # Group 0 goes first, because its state determines which other groups exist.
         listed = (await write(*best[META_GROUP], machine)).group_list
         coverage = coverage_of(survivors, listed)
+        coverage |= {
+            entry.id: Coverage.MISSING
+            for entry in listed.groups
+            if entry.placement is None
+            and entry.id in best
+            and not (replacing_split(listed.splits, entry.id) or _has_keys(*best[entry.id]))
+        }
         from_earlier = set() if earlier is None else earlier.groups_ahead(survivors)
+        if earlier is not None:
+            from_earlier &= {state.group for state in earlier.contents.groups if state.fits(listed)}
         if lost := [
             entry.name
             for entry in listed.groups
             if coverage.get(entry.id) in (Coverage.OUTDATED, Coverage.MISSING)
             and not (
-                entry.id in from_earlier or entry.name in accept_loss or entry.machine_name in accept_loss
+                entry.id in from_earlier
+                or entry.name in accept_loss
+                or public_name(entry.name) in accept_loss
             )
         ]:
             raise CannotSalvage(
@@ -232,15 +310,22 @@ async def salvage(
             if earlier is not None and group in from_earlier:
                 written.append(earlier.copy_group(group, writer))
                 continue
-            if coverage.get(group) is Coverage.MISSING:
-                best.pop(group, None)
             if (listed_group := listed.find(group)) is None:
                 await write(*best[group], machine)
                 continue
-            if load_machine is None:
+            if listed_group.is_first:
+                make = machine
+            elif load_machine is not None:
+                make = load_machine(listed_group)
+            else:
                 raise CannotSalvage(f"no class was given for the state machine {listed_group.name}")
             empty_group = directory, OfflineGroup(log=initial_log(listed_group), snapshot=None)
-            await write(*best.get(group, empty_group), load_machine(listed_group))
+            if coverage.get(group) is Coverage.MISSING or replacing_split(listed.splits, group):
+                await write(*empty_group, make)
+            elif (parent := _substitute_parent(best, listed, group)) is not None:
+                await write(*parent, make, listed_group)
+            else:
+                await write(*best.get(group, empty_group), make)
         writer.commit()
     return tuple(written)
 
@@ -257,8 +342,13 @@ def _replay(
     on_entry: Callable[[Index], None],
     on_warning: Callable[[str], None],
     files: Path,
+    *,
+    keeps_keys: bool,
 ) -> Applier:
-    """Rebuild a group's state up to its last entry. `files` is the folder for state machines that keep files."""
+    """Rebuild a group's state up to its last entry. `files` is the folder for state machines that keep files.
+
+    With `keeps_keys`, the replay ends before a sealed group releases its state.
+    """
     if offline.why_unusable:
         raise CannotSalvage(offline.why_unusable)
     begins_with = offline.log.recovered().base.membership.membership.versions
@@ -273,6 +363,8 @@ def _replay(
             expected = None if records is None else expected_of(applier, records, first - 1)
             for stretch in offline.log.stretches(first, offline.last.index):
                 for entry in read_entries(directory, offline.group, stretch):
+                    if keeps_keys and applier.seal is not None and _releases_state(entry):
+                        return applier
                     if expected is None:
                         applier.apply(entry)
                     elif (mismatch := expected.apply(entry, {})) is not None:
@@ -286,3 +378,11 @@ def _replay(
         raise CannotSalvage(f"group {offline.group} after {applier.applied}: {error}") from error
     assert applier.applied == offline.last, f"{applier.applied} is applied, {offline.last} is the last entry"
     return applier
+
+
+def _releases_state(entry: Entry) -> bool:
+    commands = decode_commands(entry.payload) if entry.kind is EntryKind.COMMANDS else ()
+    return any(
+        command.machine == SEAL and decode_seal_change(command.body).action is SealAction.RELEASE
+        for command in commands
+    )

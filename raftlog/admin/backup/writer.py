@@ -121,6 +121,12 @@ class BackupWriter:
         )
         self._write_block(BlockKind.PART, content, manifest.group, number)
 
+    def add_group(self, manifest: Manifest, parts: Iterable[bytes]) -> None:
+        """Append a whole group. Raises CannotWrite."""
+        self.add_manifest(manifest)
+        for number, part in enumerate(parts, start=1):
+            self.add_part(manifest, number, part)
+
     def restart(self, header: Header, version: int = FORMAT) -> None:
         """Truncate the file, and start again with this header. Raises CannotWrite."""
         self.rewind(FilePosition(0, xxhash.xxh3_64()))

@@ -8,8 +8,8 @@ import os
 import re
 import shlex
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -18,6 +18,7 @@ import click
 import msgspec
 
 from raftlog.admin.backup.reader import BackupContents, check_backup
+from raftlog.admin.backup.resharding import multiply_shards
 from raftlog.admin.backup.restore import machine_of, restore
 from raftlog.archive.archive import RestoredMachine
 from raftlog.archive.files.store import is_url
@@ -34,7 +35,9 @@ from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.client.cluster_file import FILE as CLUSTER_FILE
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.group_list import GroupList
+from raftlog.core.split import public_name
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
+from raftlog.machine.state_machine import StateMachine
 from raftlog.storage import DirectoryIdentity, LocalDisk
 from raftlog.storage.directory.identity import (
     INTERRUPTED_RESTORE,
@@ -58,6 +61,17 @@ def _parse_share(context: click.Context, parameter: click.Parameter, text: str |
     return Share(int(match[1]), int(match[2]))
 
 
+def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Sequence[str]) -> dict[str, int]:
+    shards: dict[str, int] = {}
+    for text in texts:
+        if (match := re.fullmatch(r"([^=]+)=(\d{1,9})", text.strip().lower())) is None:
+            raise click.BadParameter(f"{text!r} is not NAME=N: write carts=12 to give carts twelve shards")
+        if match[1] in shards:
+            raise click.BadParameter(f"{match[1]} is named twice: give one number for it")
+        shards[match[1]] = int(match[2])
+    return shards
+
+
 @click.command("restore")
 @click.argument("source", metavar="FILE|ARCHIVE")
 @click.option("--data-dir", type=DIRECTORY, help="The directory of one new node, for `raftlog serve`.")
@@ -72,8 +86,15 @@ def _parse_share(context: click.Context, parameter: click.Parameter, text: str |
 @click.option(
     "--machine",
     multiple=True,
-    help="With --dir: the first state machine, as for `raftlog cluster`; then any whose class has moved, as "
-    "NAME=module:Class.  [default: the key-value store]",
+    help="With --dir or --shards: the first state machine, as for `raftlog cluster`; then any whose class has moved, "
+    "as NAME=module:Class.  [default: the key-value store]",
+)
+@click.option(
+    "--shards",
+    metavar="NAME=N",
+    multiple=True,
+    callback=_parse_shards,
+    help="Split a state machine into N shards, a multiple of its number so far; may be repeated.",
 )
 @click.option(
     "--at", type=MOMENT, help='For an archive: a time, "before sql:1234.0", "after ..." or "latest".'
@@ -93,6 +114,7 @@ def command(
     directory: Path | None,
     nodes: int | None,
     machine: tuple[str, ...],
+    shards: dict[str, int],
     dry_run: bool,
     **archive_options: Any,
 ) -> None:
@@ -116,12 +138,20 @@ def command(
         raise click.UsageError(
             "specify one target: --data-dir for one node, or --dir for a cluster on this host"
         )
-    if directory is None and (nodes is not None or machine):
+    if directory is None and (nodes is not None or (machine and not shards)):
         raise click.UsageError("--nodes and --machine go with --dir: each run with --data-dir makes one node")
     if data_dir is None and share is not None:
         raise click.UsageError("--share goes with --data-dir: with --dir, each node gets its share anyway")
+    if shards and archive_options["to"] is not None:
+        raise click.UsageError("--shards goes with --dir or --data-dir: give it when you restore the backup")
     make_nodes = partial(
-        _make_nodes, data_dir=data_dir, share=share, directory=directory, nodes=nodes, dry_run=dry_run
+        _make_nodes,
+        data_dir=data_dir,
+        share=share,
+        directory=directory,
+        nodes=nodes,
+        shards=shards,
+        dry_run=dry_run,
     )
     if is_url(source) or Path(source).expanduser().is_dir():
         value, lines = _from_archive(
@@ -170,7 +200,7 @@ def _from_archive(
     options["classes"] += machine
     with _scratch_file(target) as file:
         machines = _write_moment(place, file, at, without, **options)
-        first = machines[0]
+        first = msgspec.structs.replace(machines[0], name=public_name(machines[0].name))
         is_named = first.name != default_name(first.spec.rpartition(":")[2])
         value, lines = make_nodes(file, machine or (str(MachineFlag(first.name * is_named, first.spec)),))
     value |= {"file": place, "moment": str(at), "machines": _machines_json(machines)}
@@ -192,12 +222,18 @@ def _make_nodes(
     share: Share | None,
     directory: Path | None,
     nodes: int | None,
+    shards: Mapping[str, int],
     dry_run: bool,
 ) -> _Report:
     """Verify the backup `file`, and restore it to one node (`data_dir`) or to a local cluster (`directory`)."""
-    with bytes_bar() as bar:
+    source = file
+    with bytes_bar() as bar, ExitStack() as stack:
         contents = check_backup(file, read_reporter(bar, "verifying", file))
         name = machine_of(contents)
+        if shards and (target := data_dir or directory) is not None:
+            _require_empty(target)  # before the division, which can take long
+            file = stack.enter_context(_scratch_file(target))
+            contents = _multiply_shards(source, contents, file, shards, machine)
 
         def make(places: Sequence[Path], shares: Sequence[Share]) -> list[DirectoryIdentity]:
             if dry_run:
@@ -248,7 +284,7 @@ def _make_nodes(
     )
     subject = "a node that waits" if len(places) == 1 else f"{len(places)} nodes that wait"
     value: dict[str, object] = {
-        "file": str(file),
+        "file": str(source),
         "source": f"{header.cluster:016x}",
         "taken_at": utc_date(header.taken_at),
         "machine": name,
@@ -274,6 +310,25 @@ def _make_nodes(
     ]
 
 
+def _multiply_shards(
+    file: Path, contents: BackupContents, target: Path, shards: Mapping[str, int], flags: Sequence[str]
+) -> BackupContents:
+    """Write a copy of a backup with more shards, using the classes that the backup and `--machine` name."""
+    listed, first = contents.listed, flags[0] if flags else DEFAULT_MACHINE
+    first_class, load = find_machine(first), listed_machine_loader(listed, flags[1:])
+
+    def class_of(name: str) -> type[StateMachine]:
+        group = next(iter(listed.groups_of(name)), None)
+        return first_class if group is None or (group.is_first and flags) else load(group)
+
+    classes = {name: class_of(name) for name in shards}
+    return asyncio.run(
+        multiply_shards(
+            file, contents, target, shards, classes=classes, first_name=MachineFlag.parse(first).name
+        )
+    )
+
+
 def _multi_machine_advice(listed: GroupList, first: str) -> str:
     """Return advice on the flags and imports that nodes with several state machines need, or "" for just one.
 
@@ -285,7 +340,11 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
         if short in SHORT_NAMES and short != "kv"
         else ""
     )
-    machines = ", ".join(f"{group.machine_name}={group.spec}" for group in listed.groups if not group.shard)
+    machines = ", ".join(
+        dict.fromkeys(
+            f"{public_name(group.name)}={group.spec}" for group in listed.groups if not group.is_first
+        )
+    )
     return (
         machines
         and f"{own}. The other state machines need no flag, but each node must be able to import them: "

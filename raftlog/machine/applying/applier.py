@@ -20,7 +20,7 @@ import xxhash
 from raftlog.core.digests import Origin
 from raftlog.core.entry import NEW_HISTORY, Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import NO_GROUPS, GroupList
-from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Micros
+from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
 from raftlog.core.versions import (
     BEGINS_HISTORY,
@@ -278,6 +278,13 @@ class Applier:
     def group_list(self) -> GroupList:
         """The cluster's other groups; empty except in group 0. Safe to read while a command runs."""
         return self._runner.groups.listed
+
+    def skip_to(self, at: EntryId, log_time: Micros, *, sealed_by: ClusterId | None) -> None:
+        """Skip the entries up to a split's seal, which are lost. Only for the initial state of a new cluster."""
+        self.applied = at
+        self._set_log_time(log_time)
+        if sealed_by is not None:
+            self._runner.seal = Seal(sealed_by, 0, at, log_time, self.versions, self.versions.command_version)
 
     def adopt_group_list(self, listed: GroupList) -> None:
         """Replace the group list if `listed` is newer. Only for the initial state of a new cluster."""

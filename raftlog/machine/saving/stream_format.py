@@ -18,7 +18,8 @@ In memory, a stream is an iterable of bytes and `SharedFile` objects. Each file 
 """
 
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import Any, TypeVar
 
 import msgspec
@@ -100,6 +101,17 @@ def write_stream(head: SnapshotHead, machines: Iterable[Iterable[Chunk]]) -> Ite
         if isinstance(frame, bytes):
             digest.update(frame)
         yield frame
+    yield _frame(END, _END.pack(digest.intdigest()))
+
+
+def with_head(pieces: Iterable[bytes], change: Callable[[SnapshotHead], SnapshotHead]) -> Iterator[bytes]:
+    """Yield a stream with a changed head, which needs neither its classes nor its files. Raises SnapshotRefused."""
+    reader, digest = StreamReader(pieces), xxhash.xxh3_64()
+    head = change(reader.head())
+    for frame in chain([_frame(HEAD, msgspec.msgpack.encode(head))], reader.frames(len(head.machines))):
+        digest.update(frame)
+        yield frame
+    reader.end()
     yield _frame(END, _END.pack(digest.intdigest()))
 
 
@@ -190,6 +202,13 @@ class StreamReader:
                     f"the snapshot is damaged: a frame of kind {kind} inside a machine's state"
                 )
             yield payload
+
+    def frames(self, machines: int) -> Iterator[bytes]:
+        """Yield the encoded frames of the next state machines. Raises SnapshotRefused."""
+        while machines:
+            kind, payload = self._read_frame()
+            machines -= kind == NEXT
+            yield _frame(kind, payload)
 
     def end(self) -> None:
         """Verify the checksum and the end of the stream.

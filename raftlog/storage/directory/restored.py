@@ -24,7 +24,7 @@ later starts a group with such a membership. The node is not a member of it, so 
 nodes, and the group's leader sends it a snapshot with the new members.
 
 `restored` is a checksummed file (see `checksummed_file`) with the magic "RAFTLRST" that holds a `Restored`. Its
-format is 2 if any snapshot has shared parts, and 3 if the cluster used placement.
+format is 2 if any snapshot has shared parts, 3 if the cluster used placement, and 4 with splits.
 """
 
 from collections.abc import Collection, Mapping
@@ -56,6 +56,7 @@ from raftlog.util.failpoints import INERT, Failpoints
 FORMAT: Final = 1
 _WITH_SHARED: Final = 2
 _WITH_PLACEMENT: Final = 3
+_WITH_SPLITS: Final = 4
 FILE: Final = "restored"
 
 _MAGIC = b"RAFTLRST"
@@ -130,7 +131,7 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def encode(self) -> bytes:
         """Encode the content of the file `restored`."""
         if self.listed.cluster is not None:
-            return encode_checksummed(_MAGIC, _WITH_PLACEMENT, self)
+            return encode_checksummed(_MAGIC, _WITH_SPLITS if self.listed.splits else _WITH_PLACEMENT, self)
         shares = any(manifest.shared for manifest in self.manifests)
         return encode_checksummed(_MAGIC, _WITH_SHARED if shares else FORMAT, self)
 
@@ -208,7 +209,9 @@ async def load_restored(disk: Disk) -> Restored | None:
         LogDamaged: the file is corrupt.
         StorageRefused: the file has an unsupported format version.
     """
-    return await load_checksummed(disk, FILE, _MAGIC, Restored, FORMAT, _WITH_SHARED, _WITH_PLACEMENT)
+    return await load_checksummed(
+        disk, FILE, _MAGIC, Restored, FORMAT, _WITH_SHARED, _WITH_PLACEMENT, _WITH_SPLITS
+    )
 
 
 async def adopt_restored_state(

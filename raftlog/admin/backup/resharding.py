@@ -1,0 +1,218 @@
+"""Multiplies the shards of state machines in a backup, for `raftlog restore --shards`.
+
+The result looks like a backup from after a finished split. It depends only on the backup, the classes and the numbers
+of shards, so `raftlog init` accepts nodes that were restored separately. One parent is in memory at a time.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, islice
+from pathlib import Path
+
+import msgspec
+import xxhash
+from msgspec.structs import replace
+
+from raftlog.admin.backup.format import LATER_FORMAT, BackupRefused
+from raftlog.admin.backup.reader import BackupContents, BackupReader, check_backup
+from raftlog.admin.backup.restore import machine_of
+from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
+from raftlog.core.group_list import MAX_PLACED_GROUPS, GroupList
+from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.membership import Membership, MembershipAt
+from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.core.placement import DEFAULT_REPLICAS
+from raftlog.core.split import Attempt, BuiltChildren, Split, public_name, replacing_split, running_split
+from raftlog.core.versions import PLACES_GROUPS
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.children import ChildState, Division
+from raftlog.machine.division import NotDivisible, why_not_divisible
+from raftlog.machine.naming import default_name, spec_of_class
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.saving.stream_format import SnapshotHead, StreamReader, with_head
+from raftlog.machine.seal import Seal
+from raftlog.machine.sharding import shard_rules, why_not_shardable
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.splitting import steps
+from raftlog.node.splitting.driver import why_not_multiple
+from raftlog.storage.snapshots import Manifest, SnapshotId
+from raftlog.util.text import describe_error
+
+
+async def multiply_shards(
+    file: Path,
+    contents: BackupContents,
+    target: Path,
+    shards: Mapping[str, int],
+    *,
+    classes: Mapping[str, type[StateMachine]],
+    first_name: str = "",
+) -> BackupContents:
+    """Write a copy of a backup in which some state machines have more shards, and return the copy's contents.
+
+    Args:
+        contents: the result of `check_backup` for `file`.
+        shards: the new number of shards by state machine, each a multiple of the number in the backup.
+        classes: the class of each state machine in `shards`.
+        first_name: the name of the first state machine, if the backup has no name for it and it is not the default.
+
+    Raises:
+        BackupRefused: a state machine cannot be split.
+        CannotWrite, DiskError: `target` cannot be written.
+
+    Example:
+        await multiply_shards(old, check_backup(old), new, {"carts": 12}, classes={"carts": Carts})
+    """
+    first_name = contents.listed.first_name or first_name or default_name(machine_of(contents))
+    listed = replace(contents.listed, first_name=first_name)
+    for name in sorted(shards):
+        listed = _begin(listed, contents, name, shards[name], classes)
+    with BackupWriter(target, contents.header) as writer, scratch_folder(target) as folder:
+        # Group 0 comes first in the file, but its list needs the children's digests.
+        children: dict[GroupId, tuple[SnapshotMeta, int]] = {}
+        for name in sorted(shards):
+            while (split := running_split(listed.splits, name)) and split.next_parent is not None:
+                listed = _divide_next(file, listed, split, classes[name], folder, children)
+            assert split is not None, f"the split of {name} has begun"
+            finished = replace(split, finished_at=max(contents.header.taken_at, 1))
+            listed = steps.remove_parents(steps.finish(listed, split, finished.finished_at), finished)
+        listed = replace(listed, changes=listed.changes + 1)
+        groups = (META_GROUP, *(group.id for group in listed.groups))
+        writer.restart(replace(contents.header, groups=groups), LATER_FORMAT)
+        seed = xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(listed))
+
+        async def write(
+            group: GroupId, pieces: Iterable[bytes | SharedFile], meta: SnapshotMeta, digest: int
+        ) -> None:
+            id = SnapshotId(xxhash.xxh3_64_intdigest(str(group).encode(), seed) or 1)
+            with scratch_folder(folder / "group") as parts:
+                await write_state(writer, pieces, digest, folder=parts, id=id, group=group, meta=meta)
+
+        with file.open("rb") as source:
+            for manifest, parts in BackupReader(source, str(file)).groups():
+                if manifest.group == META_GROUP:
+                    own = with_head(islice(parts, len(manifest.own)), lambda head: _first_head(head, listed))
+                    shared = (SharedFile(part, len(part)) for part in parts)
+                    await write(META_GROUP, chain(own, shared), manifest.meta, manifest.digest)
+                elif manifest.group in groups:
+                    writer.add_group(manifest, parts)
+                for _ in parts:
+                    pass
+        for child in sorted(children):
+            await write(child, [(folder / str(child)).read_bytes()], *children[child])
+            (folder / str(child)).unlink()
+        writer.commit()
+    return check_backup(target)
+
+
+def _begin(
+    listed: GroupList,
+    contents: BackupContents,
+    name: str,
+    shards: int,
+    classes: Mapping[str, type[StateMachine]],
+) -> GroupList:
+    """Add the split of a state machine to the list. Raises BackupRefused."""
+    names = dict.fromkeys(map(public_name, (listed.first_name, *(group.name for group in listed.groups))))
+    if name not in names:
+        raise BackupRefused(f"the backup has no state machine {name!r}; it has: {', '.join(names)}")
+    if (running := running_split(listed.splits, name)) is not None:
+        if running.seals:
+            raise BackupRefused(
+                f"{name} was being split into {running.shards} shards: restore it without --shards, and the new "
+                "cluster finishes that split"
+            )
+        listed = steps.cancel(listed, running, "")
+    first, machine = next(iter(listed.groups_of(name)), None), classes[name]
+    old_shards, stored = (0, machine_of(contents)) if first is None else (first.shards, first.machine)
+    if machine.name != stored:
+        raise BackupRefused(
+            f"{name} has the class {stored}, not {machine.name}: name its class with --machine"
+        )
+    if (
+        problem := why_not_multiple(name, old_shards, shards)
+        or why_not_shardable(machine)
+        or why_not_divisible(machine)
+    ):
+        raise BackupRefused(problem)
+    if (
+        len(listed.placements) + shards + sum(split.shards for split in listed.splits if not split.seals)
+        > MAX_PLACED_GROUPS
+    ):
+        raise BackupRefused(f"a cluster can have {MAX_PLACED_GROUPS:,} shards in total: use fewer")
+    split = Split(
+        name=name,
+        first_parent=META_GROUP if first is None else first.id,
+        old_shards=old_shards,
+        first_child=GroupId(listed.next_id),
+        shards=shards,
+        replicas=DEFAULT_REPLICAS,
+        spec=spec_of_class(machine) if first is None else first.spec,
+        shard_rules=tuple(sorted(shard_rules(machine).items())),
+        cluster=contents.header.cluster,
+    )
+    return steps.begin(listed, split)
+
+
+def _divide_next(
+    file: Path,
+    listed: GroupList,
+    split: Split,
+    machine: type[StateMachine],
+    folder: Path,
+    children: dict[GroupId, tuple[SnapshotMeta, int]],
+) -> GroupList:
+    """Write the next parent's children to `folder`, add their metadata and digests to `children`, and list them."""
+    parent = split.parents[len(split.seals)]
+    manifest, pieces = _read_state(file, parent)
+    old = manifest.meta.membership.membership
+    if old.versions.level < PLACES_GROUPS:
+        raise BackupRefused(
+            f"the backup is at feature level {old.versions.level}, and shards need {PLACES_GROUPS}: restore it "
+            "without --shards, and then run `raftlog machine split`"
+        )
+    attempt = Attempt(listed.changes + 1, Membership.of_voters(old.members))
+    for child in _divide(listed.name_of(parent), Applier(machine, group=parent), pieces, split):
+        head = StreamReader(child.pieces).head()
+        membership = attempt.first_membership(head.versions or old.versions, old.restored_at)
+        children[child.group] = (
+            SnapshotMeta(head.at, MembershipAt(0, membership), head.log_time),
+            child.digest,
+        )
+        with (folder / str(child.group)).open("wb") as stream:
+            stream.writelines(child.pieces)
+    digests = tuple(children[group][1] for group in split.children_of(parent).values())
+    return steps.start_children(
+        steps.update(listed, split, attempt=attempt),
+        replace(split, attempt=attempt),
+        BuiltChildren(head.at, membership.versions, old.restored_at, digests),
+        sorted(membership.voters),
+        machine.name,
+    )
+
+
+def _divide(name: str, parent: Applier, pieces: list[bytes], split: Split) -> Iterator[ChildState]:
+    try:
+        for child in Division(split.children_of(parent.group), split.shards).of_snapshot(parent, pieces):
+            Applier(parent.class_versions.make, group=child.group).restore(
+                child.pieces
+            )  # fail now, not on the nodes
+            yield child
+    except Exception as error:
+        reason = str(error) if isinstance(error, NotDivisible) else describe_error(error)
+        raise BackupRefused(f"{name} cannot be divided: {reason}") from error
+
+
+def _read_state(file: Path, group: GroupId) -> tuple[Manifest, list[bytes]]:
+    with file.open("rb") as source:
+        reader = BackupReader(source, str(file))
+        manifest = next(manifest for manifest in reader.manifests() if manifest.group == group)
+        return manifest, list(islice(reader.parts_after(manifest), len(manifest.own)))
+
+
+def _first_head(head: SnapshotHead, listed: GroupList) -> SnapshotHead:
+    """Return group 0's head with the new list, and with a seal if the group is a parent."""
+    if head.seal is None and (split := replacing_split(listed.splits, META_GROUP)) is not None:
+        assert head.versions is not None, "only the first release wrote no versions"
+        seal = Seal(split.cluster, 0, head.at, head.log_time, head.versions, head.versions.command_version)
+        head = replace(head, seal=seal)
+    return replace(head, groups=listed)
