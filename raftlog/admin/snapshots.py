@@ -108,8 +108,15 @@ async def fetch_manifest(
         BadResponse: the manifest is corrupt, too old, or from another cluster or group.
         Unreachable, Refused: the node did not respond, or rejected the request.
     """
+    return verify_manifest(await operator.manifest(address, group), address, cluster, group, min_index)
+
+
+def verify_manifest(
+    encoded: bytes, address: str, cluster: ClusterId, group: GroupId, min_index: Index
+) -> Manifest:
+    """Decode a manifest that a node has sent. Raises BadResponse like `fetch_manifest`."""
     try:
-        manifest = decode_manifest(await operator.manifest(address, group), f"the manifest of {address}")
+        manifest = decode_manifest(encoded, f"the manifest of {address}")
     except (LogDamaged, StorageRefused) as error:
         raise BadResponse(str(error)) from None
     if (manifest.cluster, manifest.group) != (cluster, group):

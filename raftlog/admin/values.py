@@ -236,6 +236,7 @@ class LogResponse(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     holders: tuple[int, ...] = ()
     epoch: int = 0
+    first_snapshot: bytes = b""
 
 
 class SourceFile(msgspec.Struct, frozen=True):
@@ -312,6 +313,7 @@ class ArchiveReport(msgspec.Struct, frozen=True, kw_only=True):
     single_run: bool = False
     knows_placement: bool = False
     wants_locations: bool = False
+    knows_splits: bool = False
 
 
 class GroupLocation(msgspec.Struct, frozen=True):
@@ -339,6 +341,7 @@ class ArchiveResponse(msgspec.Struct, frozen=True, kw_only=True):
     last_group: int = 0
     uses_placement: bool = False
     locations: tuple[GroupLocation, ...] = ()
+    splits: bytes = b""
 
 
 class ArchiveStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -32,15 +32,16 @@ from raftlog.archive.reading.class_loader import ClassLoader
 from raftlog.archive.reading.commands import CommandFilter, PastCommand, describe, list_commands
 from raftlog.archive.reading.comparison import Differences, LocalRun, archived_run, compare
 from raftlog.archive.reading.consistent_cut import ConsistentCut
-from raftlog.archive.reading.history import History, MachineHistory, name_one_shard
+from raftlog.archive.reading.history import History, MachineHistory, name_one_shard, with_ancestors
 from raftlog.archive.reading.past import Past
 from raftlog.archive.reading.restore import write_cut
 from raftlog.archive.reading.sharded_past import ShardedPast
 from raftlog.core.entry import CommandId
-from raftlog.core.group_list import without_shard
+from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.event import Position
 from raftlog.machine.naming import spec_of_class
+from raftlog.machine.seal import SEAL
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.timestamps import Day
 
@@ -169,7 +170,11 @@ class Archive:
         chosen = self._choose(end, machine, name, start) if is_single_machine else self.history.at(end)
         with ExitStack() as stack:
             lists: list[Iterator[PastCommand]] = []
-            for history in (history for history in chosen if is_single_machine or history.catalog.snapshots):
+            for history in (
+                history
+                for history in with_ancestors(chosen)
+                if is_single_machine or history.catalog.snapshots
+            ):
                 first, last = self._range(history, start, end, clamp=True)
                 if first < last:
                     past = (
@@ -210,19 +215,31 @@ class Archive:
                         name_one_shard(shards, "a search needs a query with one key, or a shard")
                     )
                 history = shards[min(whole.opened)]
-        first, last = self._range(history, start, until, clamp=True)
-        if start is None:
-            first = Position(history.catalog.spans()[0].first + 1)
-        open_at = partial(self.open, history, machine=machine)
-        with open_at(last) as past:
-            if not holds(past):
-                raise ArchiveError(
-                    f"the condition does not hold at {moment_of(until)}: name a moment at which it does"
-                )
-        if first >= last or (change := Bisection(history, open_at, holds).find_change(first, last)) is None:
-            return None
-        # Replay the command that was found, to report its result too.
-        with open_at(change) as past:
+        # If the condition held from a shard's beginning, the search continues in the shard's parent.
+        for searched in reversed(with_ancestors([history])):
+            first, last = self._range(searched, start, until, clamp=True, to_seal=True)
+            if start is None:
+                first = Position(searched.catalog.spans()[0].first + 1)
+            if searched is not history and first >= last:
+                break
+            open_at = partial(self.open, searched, machine=machine)
+            with open_at(last) as past:
+                if not holds(past):
+                    raise ArchiveError(
+                        f"the condition does not hold at {moment_of(until)}: name a moment at which it does"
+                        if searched is history
+                        else f"the condition became true when {searched.name} was split, or in a gap after that"
+                    )
+            if (
+                first < last
+                and (change := Bisection(searched, open_at, holds).find_change(first, last)) is not None
+            ):
+                return self._command_at(searched, change, machine)
+        return None
+
+    def _command_at(self, history: MachineHistory, change: Position, machine: MachineRef) -> PastCommand:
+        """Replay one command, to report its result too."""
+        with self.open(history, change, machine) as past:
             entry = history.entry(change.index)
             if not history.commands(entry):
                 return describe(history.name, entry, 0, None, None, None)
@@ -246,11 +263,16 @@ class Archive:
             for change in archive.replay(Shop, "1h ago").changed:
                 print(change.command.id, change.was, change.now)
         """
-        commands, end = [CommandRef.parse(text) for text in without], self.last_moment(until)
+        commands, end = (
+            [self.history.resolve(CommandRef.parse(text)) for text in without],
+            self.last_moment(until),
+        )
         names = [command.machine for command in commands]
         if names and not name:
-            name = names[0] if len(set(names)) == 1 else without_shard(names[0])
+            name = names[0] if len(set(names)) == 1 else public_name(names[0])
         shards = self._choose(end, machine, name, start)
+        if len(shards) > 1 or not commands:
+            shards = with_ancestors(shards)
         if len(shards) == 1:
             return self._replay(shards[0], machine, start, end, commands)
         for command in commands:
@@ -271,7 +293,9 @@ class Archive:
         end: Moment,
         commands: Sequence[CommandRef],
     ) -> Differences:
-        first, last = self._range(history, start, end, clamp=False)
+        first, last = self._range(history, start, end, clamp=history.is_split, to_seal=True)
+        if commands and history.end is not None and last >= history.end:
+            raise _undo_across_split(history, commands[0])
         taken_out = self._resolve_skipped(history, commands, last)
         if taken_out:
             earliest = Position(taken_out[0].entry.index)
@@ -294,7 +318,7 @@ class Archive:
         Example:
             archive.write_backup("shop.backup", "before sql:1234.0")
         """
-        commands = [CommandRef.parse(text) for text in without]
+        commands = [self.history.resolve(CommandRef.parse(text)) for text in without]
         with closing(ConsistentCut(self.history, moment_of(moment), self.open)) as cut:
             cut.open()
             # Replay each state machine that has commands to skip, from the first such command up to the cut.
@@ -303,12 +327,15 @@ class Archive:
             for history in sorted(
                 chosen, key=lambda history: history.group
             ):  # group 0 decides which others exist
+                own = [command for command in commands if history.has_command(command)]
+                if (split := replacing_split(cut.listed.splits, history.group)) is not None:
+                    seal = split.seals[history.group - split.first_parent]
+                    if inherited := [command for command in own if command.entry <= seal.index]:
+                        raise _undo_across_split(history, inherited[0])
                 if history.group not in {*cut.pasts, *cut.unopened}:
                     raise NotArchived(f"the cluster had no state machine {history.name} at that moment")
                 last = cut.state_of(history.group).position
-                taken_out = self._resolve_skipped(
-                    history, [command for command in commands if command.machine in ("", history.name)], last
-                )
+                taken_out = self._resolve_skipped(history, own, last)
                 first = Position(taken_out[0].entry.index)
                 differences[history.group] = cut.replay(
                     self.open(history, first, code_at=last),
@@ -316,6 +343,7 @@ class Archive:
                 )
             restored = {
                 group: _restored(
+                    cut.name_of(past.history),
                     past.history,
                     past.position,
                     past.log_time,
@@ -324,11 +352,22 @@ class Archive:
                 )
                 for group, past in cut.pasts.items()
             }
+            classes = [
+                *self._given_classes,
+                *(past.applier.class_versions.newest for past in cut.pasts.values()),
+            ]
             for group, (history, position) in cut.unopened.items():
                 machine_class = self.open(history, position).machine_class
-                restored[group] = _restored(history, position, history.time_at(position), machine_class)
+                restored[group] = _restored(
+                    cut.name_of(history) if group == history.group else cut.listed.name_of(group),
+                    history,
+                    position,
+                    history.time_at(position),
+                    machine_class,
+                )
+                classes.append(machine_class)
             cut.announce_undo(differences)
-            write_cut(cut, Path(file), self._given_classes, replace=replace)
+            write_cut(cut, Path(file), classes if cut.replaced else self._given_classes, replace=replace)
             restored |= {
                 listed.id: RestoredMachine(name=listed.name, spec=listed.spec, before="", time=None)
                 for listed in cut.empty
@@ -372,7 +411,7 @@ class Archive:
         name, kind = (name or machine, "") if isinstance(machine, str) else (name, machine.name)
         shards = self.history.choose_shards(moment, name, kind)
         for command in (moment.command, moment_of(start or LATEST).command) if len(shards) > 1 else ():
-            if command is not None and command.machine in ("", shards[0].machine_name):
+            if command is not None and self.history.resolve(command).machine in ("", shards[0].machine_name):
                 raise ArchiveError(name_one_shard(shards, f"each may have a command {command}"))
         return shards
 
@@ -417,17 +456,18 @@ class Archive:
             self.history.warn_once(f"the list may lack commands of {description}: {error}")
 
     def _range(
-        self, history: MachineHistory, start: When | None, until: When, *, clamp: bool
+        self, history: MachineHistory, start: When | None, until: When, *, clamp: bool, to_seal: bool = False
     ) -> tuple[Position, Position]:
         """Return the log positions of two moments.
 
-        With `clamp`, a time outside the archived range is moved to the nearest end of that range.
+        With `clamp`, a time outside the archived range is moved to the nearest end of that range. With `to_seal`, the
+        range of a split's parent ends where its children begin.
         """
         spans = history.catalog.spans()
 
         def locate(given: When) -> Position:
             moment = moment_of(given)
-            is_own = moment.command is not None and moment.command.machine in ("", history.name)
+            is_own = moment.command is not None and history.has_command(moment.command)
             time = None if is_own or not (clamp and spans) else self.history.as_time(moment).time
             if time is not None and not spans[0].start <= time <= spans[-1].end:
                 if time > spans[-1].end:
@@ -439,6 +479,9 @@ class Archive:
         first = history.earliest_before(last) if start is None else locate(start)
         if first > last:
             raise ArchiveError(f"{moment_of(start or '')} is later than {moment_of(until)}")
+        if to_seal and history.end is not None:
+            end = max(history.end, Position(spans[0].first + 1)) if spans else history.end
+            return min(first, end), min(last, end)
         return first, last
 
     @staticmethod
@@ -456,6 +499,10 @@ class Archive:
             if not history.commands(entry) or Position(command.entry, command.ordinal) >= last:
                 raise ArchiveError(
                     f"{command} is not a command from before that moment; its entry is from {time_text(entry.log_time)}"
+                )
+            if history.commands(entry)[command.ordinal].machine == SEAL:
+                raise ArchiveError(
+                    f"{command} is a step of a split, and cannot be undone: restore an earlier moment"
                 )
             command_ids.append(CommandId(entry.id, command.ordinal))
         return command_ids
@@ -493,6 +540,7 @@ class Archive:
 
 
 def _restored(
+    name: str,
     history: MachineHistory,
     position: Position,
     log_time: int,
@@ -500,11 +548,18 @@ def _restored(
     differences: Differences | None = None,
 ) -> RestoredMachine:
     return RestoredMachine(
-        name=history.name,
+        name=name,
         spec=spec_of_class(machine_class),
         before=str(CommandRef(history.name, position.index, position.ordinal)),
         time=as_datetime(log_time) if log_time else None,
         differences=differences,
+    )
+
+
+def _undo_across_split(parent: MachineHistory, command: CommandRef) -> ArchiveError:
+    return ArchiveError(
+        f"{command} cannot be undone at that moment, because a split has since copied the state of {parent.name} to "
+        "new shards: choose a moment before the split, which `raftlog history list --method seal` shows"
     )
 
 

@@ -13,7 +13,7 @@ from raftlog.util.timestamps import micros as micros
 from raftlog.util.timestamps import time_text as time_text
 from raftlog.util.units import parse_duration
 
-_COMMAND = re.compile(r"(?:([a-z][a-z0-9_-]*(?:\.\d{1,4})?):)?(\d{1,19})(?:\.(\d{1,5}))?")
+_COMMAND = re.compile(r"(?:([a-z][a-z0-9_-]*(?:~\d{1,4})?(?:\.\d{1,4})?):)?(\d{1,19})(?:\.(\d{1,5}))?")
 
 
 class CommandRef(NamedTuple):

@@ -83,6 +83,8 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The running and finished splits, oldest first. Children that have not started have ids, but are not listed."""
     cancelled_splits: tuple[tuple[str, str], ...] = ()
     """The name of each state machine whose last split was cancelled, with the reason."""
+    unused_ids: tuple[tuple[int, int], ...] = ()
+    """The half-open ranges of ids that cancelled splits had reserved. Archives must not take them for lost groups."""
 
     @property
     def is_splitting(self) -> bool:

@@ -60,3 +60,8 @@ class SealChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 decode_seal_change = msgspec.msgpack.Decoder(SealChange).decode
+
+
+def describe_seal_change(body: bytes) -> str:
+    """Return a display name for an encoded `SealChange`: `split seal`, `split lift` or `split release`."""
+    return f"split {decode_seal_change(body).action.name.lower()}"

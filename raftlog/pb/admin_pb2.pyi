@@ -130,6 +130,7 @@ class ReadLogReply(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     HOLDERS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
+    FIRST_SNAPSHOT_FIELD_NUMBER: _builtins.int
     entries: _builtins.bytes
     """MessagePack: array of entries from the requested index; empty: the node lacks that entry"""
     first: _builtins.int
@@ -155,6 +156,8 @@ class ReadLogReply(_message.Message):
     """the state machine's name, if it was removed"""
     epoch: _builtins.int
     """the version of `holders`; higher is newer"""
+    first_snapshot: _builtins.bytes
+    """for index 1 of a shard that a split created: its first manifest, if the node has it"""
     @_builtins.property
     def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the last known nodes of a placed group that was removed"""
@@ -177,10 +180,11 @@ class ReadLogReply(_message.Message):
         name: _builtins.str = ...,
         holders: _abc.Iterable[_builtins.int] | None = ...,
         epoch: _builtins.int = ...,
+        first_snapshot: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "first", b"first", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "first", b"first", "first_snapshot", b"first_snapshot", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -295,6 +299,7 @@ class ReportArchiveRequest(_message.Message):
     SINGLE_RUN_FIELD_NUMBER: _builtins.int
     KNOWS_PLACEMENT_FIELD_NUMBER: _builtins.int
     WANTS_LOCATIONS_FIELD_NUMBER: _builtins.int
+    KNOWS_SPLITS_FIELD_NUMBER: _builtins.int
     cluster: _builtins.int
     archive: _builtins.int
     place: _builtins.str
@@ -320,6 +325,8 @@ class ReportArchiveRequest(_message.Message):
     """PERMISSION_DENIED without it, if the cluster has ever placed a state machine"""
     wants_locations: _builtins.bool
     """asks for ReportArchiveReply.locations"""
+    knows_splits: _builtins.bool
+    """PERMISSION_DENIED without it, if the cluster has begun a split"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedGroup]: ...
     @_builtins.property
@@ -349,10 +356,11 @@ class ReportArchiveRequest(_message.Message):
         single_run: _builtins.bool = ...,
         knows_placement: _builtins.bool = ...,
         wants_locations: _builtins.bool = ...,
+        knows_splits: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "health", b"health", "lag_seconds", b"lag_seconds", "last_group", b"last_group"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "knows_placement", b"knows_placement", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "single_run", b"single_run", "trouble", b"trouble", "wants_locations", b"wants_locations", "witnesses", b"witnesses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds", "_last_group", b"_last_group", "archive", b"archive", "archiver", b"archiver", "cannot_write", b"cannot_write", "cluster", b"cluster", "ended", b"ended", "groups", b"groups", "health", b"health", "host", b"host", "knows_placement", b"knows_placement", "knows_splits", b"knows_splits", "lag_seconds", b"lag_seconds", "last_group", b"last_group", "mark", b"mark", "place", b"place", "runs", b"runs", "single_run", b"single_run", "trouble", b"trouble", "wants_locations", b"wants_locations", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__lag_seconds: _TypeAlias = _typing.Literal["lag_seconds"]  # noqa: Y015
     _WhichOneofArgType__lag_seconds: _TypeAlias = _typing.Literal["_lag_seconds", b"_lag_seconds"]  # noqa: Y015
@@ -494,6 +502,7 @@ class ReportArchiveReply(_message.Message):
     LAST_GROUP_FIELD_NUMBER: _builtins.int
     USES_PLACEMENT_FIELD_NUMBER: _builtins.int
     LOCATIONS_FIELD_NUMBER: _builtins.int
+    SPLITS_FIELD_NUMBER: _builtins.int
     chosen: _builtins.int
     """the archiver that should be active"""
     membership_index: _builtins.int
@@ -511,6 +520,8 @@ class ReportArchiveReply(_message.Message):
     last_group: _builtins.int
     """the highest group id so far; 0 also from earlier releases"""
     uses_placement: _builtins.bool
+    splits: _builtins.bytes
+    """with `locations`, if a split has begun. MessagePack: the list of groups without its groups"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """client addresses"""
@@ -542,10 +553,11 @@ class ReportArchiveReply(_message.Message):
         last_group: _builtins.int = ...,
         uses_placement: _builtins.bool = ...,
         locations: _abc.Iterable[Global___GroupLocation] | None = ...,
+        splits: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "heard_mark", b"heard_mark", "last_group", b"last_group", "locations", b"locations", "member_ids", b"member_ids", "members", b"members", "membership_index", b"membership_index", "node", b"node", "running", b"running", "saved_mark", b"saved_mark", "since", b"since", "uses_placement", b"uses_placement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chosen", b"chosen", "group_changes", b"group_changes", "groups", b"groups", "heard_mark", b"heard_mark", "last_group", b"last_group", "locations", b"locations", "member_ids", b"member_ids", "members", b"members", "membership_index", b"membership_index", "node", b"node", "running", b"running", "saved_mark", b"saved_mark", "since", b"since", "splits", b"splits", "uses_placement", b"uses_placement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -87,7 +87,8 @@ class ClientFrame(_message.Message):
     """The call number of the first command. The other commands and then the queries are numbered consecutively."""
     routing: _builtins.int
     """How the client chose the group. 0: the application named it; 1: the client assumes a single state machine; 2: by
-    the directory of state machines. With 1 and 2, a node rejects misrouted calls and sends its directory.
+    the directory of state machines; 3: like 2, and the client follows splits.
+    Except with 0, a node rejects misrouted calls and sends its directory.
     """
     client: _builtins.int
     """A random number that all streams of one client share, or 0. The client counts as connected while any of them is open."""

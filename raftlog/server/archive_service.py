@@ -21,6 +21,8 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.membership import encode_membership
 from raftlog.core.placement import Placement
+from raftlog.core.split import is_layout_name
+from raftlog.machine.directory import class_names
 from raftlog.machine.naming import spec_of_class
 from raftlog.node import Node
 from raftlog.node.group_manager import EndedLog
@@ -28,6 +30,7 @@ from raftlog.node.replica import Replica
 from raftlog.server.archive_registry import ArchiveRegistry, TooManyArchives
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
+from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.transport.client.consistency import Level
 from raftlog.upgrade.source_store import read_stored_sources
 from raftlog.util.event_loop import future_of_callback
@@ -78,6 +81,7 @@ class ArchiveService:
             birth is None and placed is not None
         ):  # the archiver may have the first entries from an old replica
             birth = placed.membership
+        first_snapshot = node.wal.first_snapshot(group) if request.first == 1 else None
         response = LogResponse(
             entries=b"",
             first=state.log.first,
@@ -89,6 +93,7 @@ class ArchiveService:
             current_at=asked_at if is_current else 0,
             birth=b"" if birth is None else encode_membership(birth),
             leads=replica.raft.leads,
+            first_snapshot=b"" if first_snapshot is None else encode_manifest(first_snapshot),
         )
         if not response.first <= request.first <= response.applied:
             return response
@@ -112,7 +117,9 @@ class ArchiveService:
         )
         return RunningClass(
             name=served.name,
-            classes=served.classes,
+            classes=class_names(kind, kind.name)
+            if group == META_GROUP and is_layout_name(served.name)
+            else served.classes,
             spec=spec_of_class(kind),
             release=__version__,
             sources_id=id,
@@ -130,6 +137,13 @@ class ArchiveService:
                 Code.PERMISSION_DENIED,
                 "this archiver is of an earlier release, and cannot archive placed or sharded state machines: "
                 "upgrade the archiver",
+            )
+        has_splits = bool(listed.splits or listed.unused_ids)
+        if has_splits and not (report.knows_splits or report.ended):
+            raise CallRefused(
+                Code.PERMISSION_DENIED,
+                "this archiver is of an earlier release, and cannot archive splits of state machines: upgrade "
+                "the archiver",
             )
         own_id, saved_mark = node.status().node, self._archives.saved_marks.get(report.archive, 0)
         # `witnesses` lists the number of the archive's progress record (mark) that each node is known to have
@@ -157,7 +171,17 @@ class ArchiveService:
             since=self._archives.since(report.archive),
             running=self._archives.has_other_writer(report),
             member_ids=node.member_ids(META_GROUP),
-            last_group=listed.next_id - 1,
+            # The logs of all later groups are kept for the archive, which must include the future children.
+            last_group=min(
+                [
+                    listed.next_id,
+                    *(split.first_child for split in listed.splits if split.next_parent is not None),
+                ]
+            )
+            - 1,
+            splits=msgspec.msgpack.encode(msgspec.structs.replace(listed, groups=()))
+            if has_splits and report.wants_locations
+            else b"",
             uses_placement=listed.cluster is not None,
             locations=tuple(
                 GroupLocation(group.id, group.name, _holders(group.placement))

@@ -16,6 +16,7 @@ from raftlog.archive.files.format import (
     IDENTITY,
     MARKS,
     PLACED_FORMAT,
+    SPLIT_FORMAT,
     Batch,
     EntriesFile,
     ForgottenRange,
@@ -74,7 +75,10 @@ class ArchiveFiles:
                 # An archiver removes the file for a moment when it raises the format, and may die in that moment.
                 unknown = cls(store, Identity(format=FORMAT, id="", cluster="", encrypted=False), keys)
                 with suppress(ArchiveDamaged):
-                    if (identity := unknown.newest_mark()[1].identity) and identity.format == PLACED_FORMAT:
+                    if (identity := unknown.newest_mark()[1].identity) and identity.format in (
+                        PLACED_FORMAT,
+                        SPLIT_FORMAT,
+                    ):
                         return cls(store, identity, keys)
                 raise
             raise ArchiveError(f"{store.place} is not an archive: it has no {IDENTITY}") from None
@@ -83,9 +87,13 @@ class ArchiveFiles:
     @staticmethod
     def _parse_identity(store: Store, content: bytes) -> Identity:
         try:
-            if (version := msgspec.json.decode(content)["format"]) not in (FORMAT, PLACED_FORMAT):
+            if (version := msgspec.json.decode(content)["format"]) not in (
+                FORMAT,
+                PLACED_FORMAT,
+                SPLIT_FORMAT,
+            ):
                 raise ArchiveError(
-                    f"{store.place} has format version {version}, this program reads {PLACED_FORMAT}: upgrade it"
+                    f"{store.place} has format version {version}, this program reads {SPLIT_FORMAT}: upgrade it"
                 )
             identity = msgspec.json.decode(content, type=Identity)
             int(identity.id + identity.cluster, 16)

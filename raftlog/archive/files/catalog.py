@@ -87,6 +87,11 @@ class GroupCatalog:
         """List a group's files. Raises StoreFailed."""
         return cls(group, mark, files.store.names(folder(group)), damaged)
 
+    @property
+    def born_at(self) -> Micros:
+        """The log time of a child's first snapshot, or 0 if the archive has no such snapshot."""
+        return next((snapshot.time for snapshot in self.snapshots[:1] if snapshot.last == self.mark.birth), 0)
+
     def file_with(self, index: Index) -> EntriesFile | None:
         """Return the file that contains the entry at an index, or None."""
         position = self._file_position(index)

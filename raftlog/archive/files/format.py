@@ -20,6 +20,9 @@ a folder named after that fingerprint. `SnapshotInfo` has the names in use.
 
 The archive of a cluster that uses placement has format 2. The files are the same, and each shard is a group. The number
 keeps out earlier releases, which would take a shard for a whole state machine.
+
+Once the cluster has begun a split, the format is 3, because earlier releases would replay commands that a seal has
+rejected. A child's history begins with its first snapshot, and `Mark.splits` relates parents and children.
 """
 
 import re
@@ -32,9 +35,11 @@ from raftlog.core.entry import CommandId, Entry
 from raftlog.core.group_list import without_shard
 from raftlog.core.ids import ClusterId, GroupId, Index, Micros
 from raftlog.core.membership import Membership
+from raftlog.core.split import Split, public_name
 
 FORMAT: Final = 1
 PLACED_FORMAT: Final = 2
+SPLIT_FORMAT: Final = 3
 IDENTITY: Final = "archive.json"
 MARKS, FORGOTTEN, CODE = "marks/", "forgotten/", "code/"
 FOREVER: Final[Micros] = 253_370_764_800_000_000
@@ -126,6 +131,8 @@ class GroupMark(msgspec.Struct, frozen=True, kw_only=True):
     """When the group was removed, at the latest. The time from `complete_until` to here is a gap."""
     since: Micros = 0
     """The time from which the archive should have the group. 0: from `Mark.since`. FOREVER: from its next snapshot."""
+    birth: Index = 0
+    """The index of the first snapshot of a split's child, whose log has no entries up to there."""
 
 
 class Mark(msgspec.Struct, frozen=True, kw_only=True):
@@ -152,6 +159,8 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     """The last file whose content an archiver has checked."""
     damaged: tuple[str, ...] = ()
     """The files whose content an archiver found to be corrupt."""
+    splits: tuple[Split, ...] = ()
+    """The splits that have started children, including those of removed state machines."""
 
 
 class EntriesFile(NamedTuple):
@@ -203,7 +212,9 @@ class ForgottenRange(NamedTuple):
 
     def applies_to(self, name: str) -> bool:
         """Return whether this range applies to the state machine or shard with this name."""
-        return self.machine in ("", name, without_shard(name))
+        # A split renames `carts.3` to `carts~4.3`.
+        machine = public_name(name)
+        return self.machine in ("", machine, machine + name.removeprefix(without_shard(name)))
 
     def leaves_out(self, name: str) -> bool:
         """Return whether this range names a state machine or shard, and has no end."""

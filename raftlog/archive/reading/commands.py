@@ -16,6 +16,7 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.seal import SEAL, describe_seal_change
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import GROUPS, MACHINE, OUTBOX, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.timer_table import describe_timer_command
@@ -55,7 +56,7 @@ class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
     def matches(self, command: Command) -> bool:
         """Return whether a command meets all criteria."""
         is_internal = command.machine in (SESSIONS, OUTBOX) or (
-            command.machine == GROUPS and method_name_in(command.body) == "place"
+            command.machine == GROUPS and method_name_in(command.body) in ("place", "revise")
         )
         if (is_internal and not self.internal) or self.session not in (None, command.client_id):
             return False
@@ -120,6 +121,8 @@ def _steps_without_results(
 
 def method_name(command: Command) -> str:
     """Return a display name for a command's method, such as `sell`, `close (timer)` or `session open`."""
+    if command.machine == SEAL:
+        return describe_seal_change(command.body)
     if command.machine == TIMERS:
         return describe_timer_command("", command.body).lstrip(". ")
     return _PREFIXES.get(command.machine, "") + method_name_in(command.body)
@@ -147,7 +150,7 @@ def describe(
         time=time,
         session=command.client_id,
         method=method_name(command),
-        arguments=_arguments(command.body, method),
+        arguments=[] if command.machine == SEAL else _arguments(command.body, method),
         outcome="" if result is None else result.kind.name.lower(),
         answer=None if result is None else _plain_result(result, method),
     )

@@ -3,6 +3,8 @@
 Log times come from the clocks of different leaders, so states at the same time may be inconsistent. The classes of
 linked state machines say whether two states match (`Machine.consistency_check`), and the state that is ahead is
 moved back until they do.
+
+During a split, group 0's list decides whether a parent or its children have the keys (`raftlog.admin.backup.splits`).
 """
 
 import pkgutil
@@ -10,13 +12,16 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
+from raftlog.admin.backup.splits import required_entry
 from raftlog.archive.errors import ArchiveError, NotArchived
+from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.moments import LATEST, Moment, time_text
 from raftlog.archive.reading.bisection import Bisection
 from raftlog.archive.reading.history import History, MachineHistory
 from raftlog.archive.reading.past import Past
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.event import Position
 
 T = TypeVar("T")
@@ -44,7 +49,9 @@ class ConsistentCut:
         """The groups that must not be moved back."""
         self.pasts: dict[GroupId, Past[Any]] = {}
         self.unopened: dict[GroupId, tuple[MachineHistory, Position]] = {}
-        """The shards that are part of the cut, and not in `pasts`."""
+        """The shards that are part of the cut, and not in `pasts`. A child without a snapshot has an ancestor here."""
+        self.replaced: list[ListedGroup] = []
+        """The parents whose children have the keys, and whose own states are not needed."""
         self.empty: list[ListedGroup] = []
         """The cluster's state machines that are not in the archive, and therefore start empty."""
 
@@ -80,15 +87,27 @@ class ConsistentCut:
                     "connectors handle that"
                 )
             self._follow_list()
-        if self._anchor not in (None, *self.pasts):
+        if self._anchor not in (None, *self.pasts, *self._replaced_anchor()):
             raise NotArchived(
                 f"by the first state machine's clock, the state machine of {self._moment} did not exist: "
                 "name a time"
             )
 
+    @property
+    def listed(self) -> GroupList:
+        return self.pasts[META_GROUP].applier.group_list
+
+    def name_of(self, machine: MachineHistory) -> str:
+        """Return the name that a group had at the cut. A later split may have changed that name."""
+        return (
+            (self.listed.name_of(machine.group) or machine.machine_name) if machine.is_split else machine.name
+        )
+
     def state_of(self, group: GroupId) -> Past[Any]:
         """Return a group's state, which then stays open."""
         if group in self.unopened:
+            if self.unopened[group][0].group != group:
+                raise NotArchived(f"the archive has no snapshot of {self.listed.name_of(group)}")
             self.pasts[group] = self.open_at(*self.unopened.pop(group)).__enter__()
         return self.pasts[group]
 
@@ -108,7 +127,7 @@ class ConsistentCut:
 
     def announce_undo(self, groups: Container[GroupId]) -> None:
         """Tell the state machines that commands were taken out of these groups (`Machine.after_undo`)."""
-        undone = {past.history.name for group, past in self.pasts.items() if group in groups}
+        undone = {self.name_of(past.history) for group, past in self.pasts.items() if group in groups}
         for name, past in self._by_name.items():
             if undone and (hook := getattr(type(past.state), "after_undo", "")):
                 pkgutil.resolve_name(hook)(name, past.state, undone)
@@ -129,7 +148,12 @@ class ConsistentCut:
                     "lack later writes before its removal"
                 )
             moment = LATEST
+        # The clock of a parent's leader may differ from that of group 0's, and so may their progress in the archive.
+        if moment.time is not None and moment.time < machine.catalog.born_at:
+            moment = Moment(machine.catalog.born_at)
         position = machine.locate(moment)
+        if machine.group != META_GROUP and machine.end is not None:
+            position = min(position, machine.end)
         past = self.open_at(machine, position)
         if machine.is_shard and machine.group != self._anchor and not _has_hooks(past.machine_class):
             self.unopened[machine.group] = machine, position
@@ -141,9 +165,15 @@ class ConsistentCut:
 
         Group ids are assigned in order, so skipping an `add` shifts the ids of all later state machines.
         """
+        seals = {split.first_child: split.seals for split in after.splits}
+        for split in before.splits:
+            if seals.get(split.first_child, ()) != split.seals:
+                raise ArchiveError(
+                    f"the split of {split.name} depends on these commands: restore a moment before that split"
+                )
         for group in after.groups:
             known = before.find(group.id) or self._history.machines.get(group.id)
-            if known is not None and known.name != group.name:
+            if known is not None and public_name(known.name) != public_name(group.name):
                 raise ArchiveError(
                     f"without these commands, {group.name} would get the log of {known.name}: restore a moment "
                     "before them, or restore with them and use `raftlog machine add` or `remove` afterwards"
@@ -157,23 +187,35 @@ class ConsistentCut:
     def _follow_list(self) -> None:
         """Open the state machines that group 0 currently lists, and close all others."""
         listed = self.pasts[META_GROUP].applier.group_list
-        for group in [group for group in self.pasts if group != META_GROUP and listed.find(group) is None]:
+        self.replaced = [group for group in listed.groups if replacing_split(listed.splits, group.id)]
+        serving = {META_GROUP, *(group.id for group in listed.groups)} - {group.id for group in self.replaced}
+        for group in [group for group in self.pasts if group not in serving]:
             self.pasts.pop(group).close()
-        self.unopened = {group: shard for group, shard in self.unopened.items() if listed.find(group)}
-        self.empty, known = [], {*self.pasts, *self.unopened}
+        self.unopened = {group: shard for group, shard in self.unopened.items() if group in serving}
+        self.empty, known = [], {*self.pasts, *self.unopened, *(group.id for group in self.replaced)}
         for listed_group in (group for group in listed.groups if group.id not in known):
             machine = self._history.machines.get(listed_group.id)
             is_new = machine is None or not (machine.catalog.snapshots or machine.catalog.mark.snapshot)
-            is_left_out = machine is not None and machine.is_left_out_at(self._moment)
+            ancestor = self._archived_ancestor(listed_group) if is_new else None
+            is_left_out = any(
+                each.is_left_out_at(self._moment) for each in (machine, ancestor) if each is not None
+            )
             if machine is not None and machine.catalog.snapshots and not is_left_out:
                 self._open(machine)
+            elif ancestor is not None and not is_left_out and self._moment == LATEST:
+                self._history.warn_once(
+                    f"{listed_group.name} has no archived snapshot yet, so it is built from {ancestor.name}: any "
+                    "writes after the split are missing"
+                )
+                end = Position(required_entry(listed, ancestor.group).index + 1)
+                self.unopened[listed_group.id] = ancestor, min(ancestor.locate(LATEST), end)
             elif is_left_out or (is_new and self._moment == LATEST):
                 if listed_group.shards and not is_left_out:
                     self._history.warn_once(
                         f"{listed_group.machine_name} is incomplete: shards that have no archived snapshot begin empty"
                     )
                 self.empty.append(listed_group)
-            elif is_new and self._latest_list.was_removed(listed_group.id):
+            elif is_new and listed_group.birth is None and self._latest_list.was_removed(listed_group.id):
                 self._history.warn_once(
                     f"{listed_group.name} was added and removed before an archiver copied it, so it begins empty"
                 )
@@ -184,6 +226,22 @@ class ConsistentCut:
                     "snapshot of it"
                 )
 
+    def _replaced_anchor(self) -> list[GroupId]:
+        """Return the group of the moment's command if it is a parent that was sealed before that command."""
+        entry = 0 if self._moment.command is None else self._moment.command.entry
+        return [
+            group.id
+            for group in self.replaced
+            if group.id == self._anchor and entry >= required_entry(self.listed, group.id).index
+        ]
+
+    def _archived_ancestor(self, child: ListedGroup) -> MachineHistory | None:
+        # Group 0's entries may be ahead of the splits in the archive's mark.
+        ancestors = map(self._history.machines.get, Lineage(self.listed.splits).ancestors(child.id))
+        return next(
+            (machine for machine in ancestors if machine is not None and machine.catalog.snapshots), None
+        )
+
     @cached_property
     def _latest_list(self) -> GroupList:
         first = self._history.machines[META_GROUP]
@@ -192,7 +250,7 @@ class ConsistentCut:
 
     @property
     def _by_name(self) -> dict[str, Past[Any]]:
-        return {past.history.name: past for past in self.pasts.values()}
+        return {self.name_of(past.history): past for past in self.pasts.values()}
 
     def _rewind(self, ahead: Past[Any], pair: tuple[str, str]) -> bool:
         """Move a state back to just before the command that put it ahead. Return whether that was possible."""
@@ -231,7 +289,7 @@ class ConsistentCut:
         return True
 
     def _inconsistent_pairs(self, *replacements: Past[Any]) -> Iterator[tuple[str, str]]:
-        opened = self._by_name | {past.history.name: past for past in replacements}
+        opened = self._by_name | {self.name_of(past.history): past for past in replacements}
         for name, past in opened.items():
             if check := getattr(type(past.state), "consistency_check", ""):
                 yield from pkgutil.resolve_name(check)(name, _States(self, *replacements))
@@ -242,9 +300,13 @@ class _States(Mapping[str, Past[Any]]):
 
     def __init__(self, cut: ConsistentCut, *replacements: Past[Any]) -> None:
         self._cut = cut
-        self._replacements = {past.history.name: past for past in replacements}
-        self._groups = {past.history.name: group for group, past in cut.pasts.items()}
-        self._groups |= {history.name: group for group, (history, _) in cut.unopened.items()}
+        self._replacements = {cut.name_of(past.history): past for past in replacements}
+        self._groups = {cut.name_of(past.history): group for group, past in cut.pasts.items()}
+        self._groups |= {
+            cut.name_of(history): group
+            for group, (history, _) in cut.unopened.items()
+            if history.group == group
+        }
 
     def __getitem__(self, name: str) -> Past[Any]:
         return self._replacements.get(name) or self._cut.state_of(self._groups[name])

@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property, partial
 from itertools import groupby
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -22,10 +23,12 @@ from raftlog.archive.files.format import (
     SnapshotInfo,
     folder,
 )
-from raftlog.archive.moments import CommandRef, Moment, time_text
+from raftlog.archive.files.lineage import Lineage
+from raftlog.archive.moments import LATEST, CommandRef, Moment, time_text
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.split import is_layout_name, public_name
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from raftlog.machine.event import Position
 from raftlog.machine.naming import default_name
@@ -53,6 +56,7 @@ class History:
         self.on_progress = on_progress
         self._noted: set[str] = set()
         self._times: dict[Moment, Moment] = {}
+        self._commands: dict[CommandRef, CommandRef] = {}
         number = None
         try:
             number, self.mark = files.newest_mark()
@@ -60,7 +64,9 @@ class History:
             on_note(f"{error}; the end of the archive is taken from its entries alone")
             self.mark = Mark()
         self.forgotten = files.forgotten()
-        names: dict[GroupId, list[str]] = {group: [] for group in self.mark.groups}
+        self.lineage = Lineage(self.mark.splits)
+        serving = self.lineage.names.keys() - self.lineage.seals.keys()
+        names: dict[GroupId, list[str]] = {group: [] for group in (*self.mark.groups, *serving)}
         for name in files.store.names("groups/"):
             if len(parts := name.split("/")) == 4 and parts[1].isdecimal():
                 names.setdefault(GroupId(int(parts[1])), []).append(name)
@@ -92,12 +98,19 @@ class History:
         """Add an empty history for each shard that no file names, so that the other shards are not taken for all."""
         complete: set[GroupId] = set()
         for machine in list(self.machines.values()):
-            if machine.is_shard and machine.first_group not in complete and machine.shards:
+            if (
+                machine.is_shard
+                and not machine.is_split
+                and machine.first_group not in complete
+                and machine.shards
+            ):
                 complete.add(machine.first_group)
                 for shard in range(machine.shards):
                     group = GroupId(machine.first_group + shard)
                     empty = MachineHistory(self, GroupCatalog(group, GroupMark(), []))
-                    self.machines.setdefault(group, empty).name = shard_name(machine.machine_name, shard)
+                    self.machines.setdefault(group, empty).name = shard_name(
+                        without_shard(machine.name), shard
+                    )
         self.machines = dict(sorted(self.machines.items()))
 
     def warn_once(self, text: str) -> None:
@@ -107,7 +120,7 @@ class History:
             self._on_note(text)
 
     def at(self, moment: Moment) -> list["MachineHistory"]:
-        """Return one state machine per name, with all its shards.
+        """Return one state machine per name, with all its present and former shards.
 
         For a name that was reused, return the state machine that had the name at the moment, or else the last one.
         """
@@ -115,7 +128,8 @@ class History:
 
     def _shards_by_name(self, moment: Moment) -> dict[str, list["MachineHistory"]]:
         by_name: dict[str, list[MachineHistory]] = {}
-        for _, members in groupby(self.machines.values(), key=lambda machine: machine.first_group):
+        first_group = attrgetter("first_group")
+        for _, members in groupby(sorted(self.machines.values(), key=first_group), key=first_group):
             shards = list(members)
             earlier = by_name.get(shards[0].machine_name, ())
             if moment.time is None or all(
@@ -133,28 +147,83 @@ class History:
     def choose_name(self, moment: Moment, name: str = "", kind: str = "") -> str:
         """Return the name of the state machine that `choose_shards` selects, or of the shard if `name` is a shard."""
         first = self.choose_shards(moment, name, kind)[0]
-        return first.machine_name if name == without_shard(name) else first.name
+        if name == public_name(name):
+            return first.machine_name
+        return name.strip().lower() if first.is_split else first.name
 
     def choose_shards(self, moment: Moment, name: str = "", kind: str = "") -> list["MachineHistory"]:
         """Select a state machine by name, by class name (`kind`), or by the moment's command, and return its shards.
 
         Without any of these, the archive must have exactly one state machine. The list has one element for a name
-        such as `carts.3`, and for a state machine that is not sharded.
+        such as `carts.3`, and for a state machine that is not sharded. After a split, the result has the groups that
+        had the keys at the moment, unless the name has a layout, as in `carts~4.3`.
         """
         if not (name or kind) and moment.command is not None:
-            name = moment.command.machine
+            name = self.resolve(moment.command).machine
         by_name = self._shards_by_name(moment)
         # Only a shard with a snapshot knows the class.
         machines = [
-            max(shards, key=lambda shard: bool(shard.catalog.snapshots)) for shards in by_name.values()
+            max(shards, key=lambda shard: (bool(shard.catalog.snapshots), shard.end is None))
+            for shards in by_name.values()
         ]
-        shards = by_name[self._choose_among(machines, moment, without_shard(name), kind).machine_name]
-        if name == without_shard(name):
-            return shards
-        if named := [shard for shard in shards if shard.name == name.strip().lower()]:
-            return named
+        shards = by_name[self._choose_among(machines, moment, public_name(name), kind).machine_name]
+        if name == public_name(name):
+            return self._serving(shards, moment)
+        if named := [shard for shard in shards if shard.has_name(name.strip().lower())]:
+            return named if is_layout_name(name) else self._serving(named, moment) or named
+        shards = [shard for shard in shards if shard.end is None]
         known = " to ".join(dict.fromkeys((shards[0].name, shards[-1].name)))
         raise NotArchived(f"the archive has no shard {name!r}; it has {known}")
+
+    def _serving(self, shards: list["MachineHistory"], moment: Moment) -> list["MachineHistory"]:
+        """Return the groups that had the keys of these shards at a moment."""
+        is_replaced = cache(partial(self._is_replaced, moment=moment))
+        serving = {
+            next((parent for parent in reversed(shard.ancestors) if not is_replaced(parent)), shard)
+            for shard in shards
+            if shard.end is None
+        }
+        return sorted(serving, key=attrgetter("shard"))
+
+    def _is_replaced(self, parent: "MachineHistory", moment: Moment) -> bool:
+        """Return whether a parent had been sealed for its children by a moment."""
+        seal = self.lineage.seals[parent.group]
+        heirs = [machine for machine in self.machines.values() if parent in machine.ancestors]
+        if (command := moment.command) is not None and (
+            command.machine == parent.machine_name
+            or any(machine.has_command(command) for machine in (parent, *heirs))
+        ):
+            return command.entry > seal
+        if (time := self.as_time(moment).time) is None:
+            return True
+        # Retention may have removed the files of either side.
+        if any(snapshot.time <= time for heir in heirs for snapshot in heir.catalog.snapshots[:1]):
+            return True
+        if (bounds := parent.catalog.bounds(time)) is None:
+            return parent.has_ended_by(Moment(time))
+        return bounds[1] >= seal and parent.locate(Moment(time)).index > seal
+
+    def resolve(self, command: CommandRef) -> CommandRef:
+        """Return a command id with the newest name of its group. Ids that were noted before a split stay valid."""
+        lineage, name = self.lineage, command.machine
+        if not (name and lineage.splits):
+            return command
+        if command not in self._commands:
+            self._commands[command] = command
+            for machine in self._shards_by_name(LATEST).get(public_name(name), ()):
+                # A child continues the indexes of its parent.
+                if machine.has_name(name):
+                    owners = (
+                        each for each in machine.ancestors[::-1] if command.entry <= lineage.seals[each.group]
+                    )
+                    self._commands[command] = command._replace(machine=next(owners, machine).name)
+                elif (
+                    name == machine.machine_name
+                    and not machine.is_shard
+                    and command.entry <= lineage.seals.get(machine.group, 0)
+                ):
+                    self._commands[command] = command._replace(machine=machine.name)
+        return self._commands[command]
 
     def _choose_among(
         self, machines: list["MachineHistory"], moment: Moment, name: str, kind: str
@@ -201,6 +270,12 @@ def name_one_shard(shards: Sequence["MachineHistory"], reason: str) -> str:
     )
 
 
+def with_ancestors(shards: Sequence["MachineHistory"]) -> list["MachineHistory"]:
+    """Return shards after the groups that had their keys before splits, as far as the archive has those."""
+    ancestors = {parent for shard in shards for parent in shard.ancestors if parent.catalog.snapshots}
+    return sorted({*ancestors, *shards}, key=attrgetter("group"))
+
+
 class MachineHistory:
     """The archived snapshots and entries of one state machine or shard.
 
@@ -216,16 +291,44 @@ class MachineHistory:
     @cached_property
     def name(self) -> str:
         """The state machine's name, or `group-N` if the name is unknown."""
-        return self.catalog.mark.name or (self._newest.name if self._newest else f"group-{self.group}")
+        return (
+            self.archive.lineage.names.get(self.group)
+            or self.catalog.mark.name
+            or (self._newest.name if self._newest else f"group-{self.group}")
+        )
 
     @property
     def machine_name(self) -> str:
         """The state machine's name, without the number of the shard."""
-        return without_shard(self.name)
+        return public_name(self.name)
 
     @property
     def is_shard(self) -> bool:
-        return self.name != self.machine_name
+        return self.name != without_shard(self.name)
+
+    @property
+    def is_split(self) -> bool:
+        """Whether the group belongs to a state machine that has been split."""
+        return self.group in self.archive.lineage.names
+
+    @property
+    def end(self) -> Position | None:
+        """The position after the seal, if a split has passed the group's keys to children."""
+        seal = self.archive.lineage.seals.get(self.group)
+        return None if seal is None else Position(seal + 1)
+
+    @cached_property
+    def ancestors(self) -> list["MachineHistory"]:
+        """The archived groups that had this group's keys before splits, nearest first."""
+        machines = self.archive.machines
+        return [machines[group] for group in self.archive.lineage.ancestors(self.group) if group in machines]
+
+    def has_name(self, name: str) -> bool:
+        return name in (self.name, self.archive.lineage.layout_names.get(self.group))
+
+    def has_command(self, command: CommandRef) -> bool:
+        """Return whether a command id names this group, or no group."""
+        return self.archive.resolve(command).machine in ("", self.name)
 
     @property
     def shard(self) -> int:
@@ -238,8 +341,8 @@ class MachineHistory:
 
     @property
     def first_group(self) -> GroupId:
-        """The group of the state machine's first shard."""
-        return GroupId(self.group - self.shard)
+        """The group of the state machine's first shard, before any split."""
+        return self.archive.lineage.roots.get(self.group, GroupId(self.group - self.shard))
 
     @property
     def served(self) -> ServedMachine:
@@ -290,7 +393,7 @@ class MachineHistory:
 
     def locate(self, moment: Moment) -> Position:
         """Return the state machine's log position at a moment."""
-        if (command := moment.command) is not None and command.machine in ("", self.name):
+        if (command := moment.command) is not None and self.has_command(command):
             count = len(self.commands(self.command_entry(command)))
             ordinal = command.ordinal + moment.after
             return (
@@ -331,7 +434,7 @@ class MachineHistory:
     def warn_if_behind(self, end: Micros) -> None:
         """Warn if the group's history ends well before the archive does, as when only this group's nodes were down."""
         mark, own = self.archive.mark, self.catalog.mark
-        if mark.identity is None or mark.identity.format != PLACED_FORMAT or own.ended or own.left_out:
+        if mark.identity is None or mark.identity.format < PLACED_FORMAT or own.ended or own.left_out:
             return
         newest = max((group.complete_until for group in mark.groups.values()), default=0)
         if newest - end > _MAX_SKEW:

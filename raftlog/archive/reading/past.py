@@ -191,6 +191,10 @@ class Past(Generic[M]):
 
     def read(self, body: bytes) -> Result:
         """Run an encoded query against the past state, and return the encoded result."""
+        if (seal := self.applier.seal) is not None and seal.is_released:
+            raise ArchiveError(
+                f"{self.history.name} had passed its keys to new shards by then: name those, or an earlier moment"
+            )
         if (shards := self.info.shards) and (
             problem := why_wrong_shard(self.machine_class, body, self.history.shard, shards)
         ):

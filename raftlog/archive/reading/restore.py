@@ -11,15 +11,19 @@ import xxhash
 
 from raftlog import __version__
 from raftlog.admin.backup.format import Header
+from raftlog.admin.backup.splits import fit_to_list, has_lost_keys, turn_into_child
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
-from raftlog.archive.errors import ReplayFailed
+from raftlog.archive.errors import NotArchived, ReplayFailed
+from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.reading.consistent_cut import ConsistentCut
 from raftlog.core.entry import EntryKind, create_entry
-from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, Micros
+from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.core.split import public_name
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.division import NotDivisible
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_listed_machine
 from raftlog.storage.snapshots import SnapshotId
@@ -45,7 +49,7 @@ def write_cut(
     for past in cut.pasts.values():
         past.cut_short()
     states = {group: _State(past.applier, past.membership) for group, past in cut.pasts.items()}
-    states |= {listed.id: _initial_state(listed, classes) for listed in cut.empty}
+    states |= {listed.id: _initial_state(listed, classes) for listed in (*cut.empty, *cut.replaced)}
     times = [history.time_at(position) for history, position in cut.unopened.values()]
     time = max(times + [state.applier.log_time for state in states.values()])
     cluster = ClusterId(cut.pasts[META_GROUP].cluster)
@@ -56,19 +60,33 @@ def write_cut(
     with BackupWriter(file, header, replace=replace) as writer, ThreadPoolExecutor(1) as executor:
         for group in header.groups:
             if group in states:
-                executor.submit(asyncio.run, _write(writer, states[group], time)).result()
+                executor.submit(asyncio.run, _write(writer, states[group], cut.listed, time)).result()
                 continue
             with cut.open_at(*cut.unopened[group]) as past:
+                if past.history.group != group:
+                    _descend(past.applier, cut.listed, group)
                 executor.submit(
-                    asyncio.run, _write(writer, _State(past.applier, past.membership), time)
+                    asyncio.run, _write(writer, _State(past.applier, past.membership), cut.listed, time)
                 ).result()
         writer.commit()
+
+
+def _descend(ancestor: Applier, listed: GroupList, group: GroupId) -> None:
+    """Reduce an ancestor's state to the keys of a group."""
+    line = [group, *Lineage(listed.splits).ancestors(group)]
+    try:
+        for child in reversed(line[: line.index(ancestor.group)]):
+            turn_into_child(ancestor, listed, child)
+    except NotDivisible as error:
+        raise ReplayFailed(str(error)) from error
 
 
 def _initial_state(listed: ListedGroup, classes: Sequence[type[StateMachine]]) -> _State:
     named = [candidate for candidate in classes if candidate.name == listed.machine]
     try:
-        machine_class = load_listed_machine(listed, dict(zip([listed.machine_name], named, strict=False)))
+        machine_class = load_listed_machine(
+            listed, dict(zip([public_name(listed.name)], named, strict=False))
+        )
     except BadMachine as error:
         raise ReplayFailed(f"{listed.name} begins empty, but its class cannot be loaded: {error}") from error
     return _State(
@@ -77,12 +95,18 @@ def _initial_state(listed: ListedGroup, classes: Sequence[type[StateMachine]]) -
     )
 
 
-async def _write(writer: BackupWriter, state: _State, time: Micros) -> None:
+async def _write(writer: BackupWriter, state: _State, listed: GroupList, time: Micros) -> None:
     applier = state.applier
     if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
         applier.apply(
             create_entry(group=applier.group, at=EntryId(1, 1), kind=EntryKind.NO_OP, log_time=time)
         )
+    if has_lost_keys(listed, applier.group, applier.seal):
+        raise NotArchived(
+            f"the archive has only a part of the split of {listed.name_of(applier.group)}: run an archiver, or "
+            "restore an earlier moment"
+        )
+    fit_to_list(applier, listed, time)
     id = xxhash.xxh3_64_intdigest(
         msgspec.msgpack.encode((writer.header.cluster, applier.group, applier.digest))
     )

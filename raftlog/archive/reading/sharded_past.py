@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 from typing import NoReturn, Self, TypeVar
 
 from raftlog.archive.errors import ArchiveError
@@ -66,7 +66,7 @@ class ShardedPast(Past[M]):
     def read(self, body: bytes) -> Result:
         try:
             call = call_in(self.machine_class, body)
-            shard = shard_of(call, body, len(self._shards))
+            shard = self._route(partial(shard_of, call, body))
         except NotShardable as error:
             raise CallFailed("the query", Refusal(str(error))) from None
         if shard is not None:
@@ -76,6 +76,18 @@ class ShardedPast(Past[M]):
         return merge_results(
             call, body, [self._shard(shard).read(body) for shard in range(len(self._shards))]
         )
+
+    def _route(self, shard_among: Callable[[int], int | None]) -> int | None:
+        """Return the position in `_shards` of a query's shard. During a split, the shards are of two layouts."""
+        layouts = self.history.archive.lineage.shards
+        places = {
+            (layouts.get(shard.group, len(self._shards)), shard.shard): at
+            for at, shard in enumerate(self._shards)
+        }
+        for count in sorted({count for count, _ in places}):
+            if (shard := shard_among(count)) is not None and (count, shard) in places:
+                return places[count, shard]
+        return None
 
     def _shard(self, shard: int) -> Past[M]:
         if shard not in self.opened:

@@ -33,6 +33,7 @@ from raftlog.archive.files.format import (
     IDENTITY,
     MARKS,
     PLACED_FORMAT,
+    SPLIT_FORMAT,
     GroupMark,
     Mark,
     SnapshotInfo,
@@ -40,14 +41,15 @@ from raftlog.archive.files.format import (
     mark_name,
     numbers_in,
 )
+from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.moments import time_text
 from raftlog.archive.writing import retention
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.entries import EntryArchiver
 from raftlog.archive.writing.integrity import Scrubber, check_witnesses, find_gaps, names_of, usable_files
 from raftlog.archive.writing.snapshots import SnapshotArchiver
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.core.split import public_name
 
 MARK_SECONDS = 5.0
 REVIEW_SECONDS = 600.0
@@ -194,6 +196,7 @@ class ActiveArchiver:
 
     async def _follow_list(self, tasks: asyncio.TaskGroup) -> None:
         """Start and stop the archivers of groups to match the cluster's current list."""
+        await self._follow_splits()
         for group in self._unseen_groups():
             self._inactive[group] = await self._mark_from_files(group)
         listed = self._cluster_groups()
@@ -225,12 +228,27 @@ class ActiveArchiver:
                 continue
             self._start(group, mark, tasks)
 
+    async def _follow_splits(self) -> None:
+        """Adopt the names that splits have given, and record new splits at once: readers need them to find keys."""
+        lineage = self._context.lineage
+        for group, name in lineage.names.items():
+            if group in self._inactive:
+                self._inactive[group] = replace(self._inactive[group], name=name)
+            elif group in self._groups and (entries := self._groups[group].entries).name != name:
+                self._clear_errors(entries.name)
+                entries.name = name
+        if self.mark.groups and lineage.splits != self.mark.splits:
+            await self.try_write_mark()
+
     def _unseen_groups(self) -> list[GroupId]:
         """Return the removed groups that no progress mark lists: most were added and removed while no archiver ran."""
         last, listed = self.mark.last_group, self._cluster_groups()
         added = () if last is None else map(GroupId, range(last + 1, self._context.last_group + 1))
         return (
-            sorted({*added, *self._groups_with_files} - {*listed, *self._groups, *self._inactive})
+            sorted(
+                {*added, *self._groups_with_files}
+                - {*listed, *self._groups, *self._inactive, *self._context.unused_groups}
+            )
             if listed
             else []
         )
@@ -244,8 +262,11 @@ class ActiveArchiver:
     def _stop(self, group: GroupId, **why: int) -> None:
         self._inactive[group] = replace(self._mark_of(self._groups[group]), **why)
         self._groups.pop(group).task.cancel()
+        self._clear_errors(self._inactive[group].name)
+
+    def _clear_errors(self, name: str) -> None:
         for kind in ("entries", "snapshot"):
-            self._context.errors.pop(f"{kind} of {self._inactive[group].name}", None)
+            self._context.errors.pop(f"{kind} of {name}", None)
 
     async def _mark_from_files(self, group: GroupId) -> GroupMark:
         """Derive a group's progress from its files, for a new group or one whose archiver died before recording it."""
@@ -253,10 +274,13 @@ class ActiveArchiver:
         index, time = next(((file.last, file.last_time) for file in catalog.entries[-1:]), (0, 0))
         is_new = self.mark.last_group is not None and group > self.mark.last_group
         since = self.mark.groups[META_GROUP].complete_until if is_new else 0
-        name = await (
+        name = self._context.lineage.names.get(group) or await (
             self._name_of(group) if group in self._cluster_groups() else self._name_of_removed(catalog)
         )
-        return GroupMark(name=name, index=index, time=time, since=since)
+        birth = self._context.lineage.birth(group)
+        return GroupMark(
+            name=name, index=index or (birth if is_new else 0), time=time, since=since, birth=birth
+        )
 
     async def _name_of(self, group: GroupId) -> str:
         if group in self._context.locations:
@@ -285,7 +309,7 @@ class ActiveArchiver:
         """Return whether a group is excluded from the archive: by `--leave-out`, or forgotten with no end time."""
         has_open_ended_range = any(forgotten.leaves_out(name) for forgotten in self._context.forgotten)
         return group != META_GROUP and (
-            without_shard(name) in self._context.options.leave_out
+            public_name(name) in self._context.options.leave_out
             or (has_open_ended_range and self._is_forgotten_now(name))
         )
 
@@ -346,7 +370,9 @@ class ActiveArchiver:
             if (newest := max(later, default=(0, 0)))[0] > last.index:
                 last = replace(last, index=newest[0], time=newest[1], checksum=0)
             try:
-                compared &= not last.index or await EntryArchiver(context, group, last.name, last).verify()
+                compared &= (
+                    last.index <= last.birth or await EntryArchiver(context, group, last.name, last).verify()
+                )
             except NODE_ERRORS:
                 if group == META_GROUP:  # any other group is compared again before its entries are copied
                     raise
@@ -360,6 +386,7 @@ class ActiveArchiver:
         except ArchiveDamaged as error:
             self._context.on_event(str(error))
             self._highest_number = highest_mark(await offload(files.store.names, MARKS))
+        self._context.lineage = Lineage((*self.mark.splits, *self._context.lineage.splits))
         if not self.mark.groups:
             folders = {name.split("/")[1] for name in await offload(files.store.names, "groups/")}
             self._groups_with_files = {GroupId(int(folder)) for folder in folders if folder.isdecimal()}
@@ -390,9 +417,8 @@ class ActiveArchiver:
             context = self._context
             if check_witnesses(context, compared=True) and context.responses:
                 self._record_witnesses()
-            identity = (
-                replace(files.identity, format=PLACED_FORMAT) if context.uses_placement else files.identity
-            )
+            needed = SPLIT_FORMAT if context.uses_splits else PLACED_FORMAT if context.uses_placement else 0
+            identity = replace(files.identity, format=max(files.identity.format, needed))
             mark = replace(
                 self.mark,
                 groups=groups,
@@ -402,6 +428,7 @@ class ActiveArchiver:
                 identity=identity,
                 scrubbed=self._scrubber.last,
                 damaged=tuple(sorted(context.damaged)),
+                splits=context.lineage.splits,
             )
             # Record the highest group id only once every group up to it is in the mark.
             if groups.keys() >= {META_GROUP, *self._cluster_groups(), *self._unseen_groups()}:
@@ -446,9 +473,12 @@ class ActiveArchiver:
                 if group.entries.group in self._reviewed_inputs[1] and (
                     reason := group.snapshots.due_reason()
                 ):
+                    name = group.entries.name
                     succeeded &= await self._attempt(
-                        f"snapshot of {group.entries.name}", partial(self._copy, group, reason)
+                        f"snapshot of {name}", partial(self._copy, group, reason)
                     )
+                    if name != group.entries.name:  # a split has renamed the group meanwhile
+                        self._clear_errors(name)
                 if not group.snapshots.due_reason():  # also if the group was removed during the attempt
                     self._context.record_outcome(f"snapshot of {group.entries.name}", None)
             await asyncio.sleep(_POLL_SECONDS if succeeded else _RETRY_SECONDS)

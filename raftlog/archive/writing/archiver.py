@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
@@ -20,12 +21,14 @@ from raftlog.archive.errors import ArchiveDamaged, ArchiveError, StoreFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.encryption import Keys
 from raftlog.archive.files.format import MARKS, Mark, highest_mark
+from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.files.store import DirectoryStore, Store, is_url
 from raftlog.archive.writing.active_archiver import MARK_SECONDS, ActiveArchiver
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.retention import Removal
-from raftlog.core.group_list import without_shard
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
+from raftlog.core.split import public_name
 from raftlog.util.clock import Clock
 
 _RUNNING_SECONDS, _STANDING_BY_SECONDS = 1.0, 0.25
@@ -110,7 +113,9 @@ async def _find_cluster(
         raise ArchiveError(
             f"there is no cluster to archive: {cluster_problem(statuses) or 'its nodes are starting'}"
         )
-    names = {without_shard(machine.name): machine.group for reply in replies for machine in reply.machines}
+    names: dict[str, int] = {}
+    for machine in (machine for reply in replies for machine in reply.machines):
+        names.setdefault(public_name(machine.name), machine.group)
     for name in sorted(options.leave_out):
         if name not in names:
             raise ArchiveError(
@@ -265,6 +270,7 @@ class _Archiver:
             cannot_write=now() < self._yields_until or context.options.once,
             trouble=self._first_error or ("" if active is None else active.damage or active.suspension),
             knows_placement=True,
+            knows_splits=True,
             health=None if active is None else active.health,
             lag_seconds=None if since is None else now() - since,
             mark=0 if active is None else active.mark_number,
@@ -361,6 +367,13 @@ class Reporter:
         context.uses_placement = response.uses_placement
         context.locations |= {location.group: location for location in response.locations}
         context.last_group = response.last_group
+        if response.splits:
+            listed = msgspec.msgpack.decode(response.splits, type=GroupList)
+            splits = (
+                replace(split, attempt=None, problem="") for split in listed.splits
+            )  # marks are not encrypted
+            context.uses_splits, context.lineage = True, Lineage((*context.lineage.splits, *splits))
+            context.unused_groups = frozenset(id for ids in listed.unused_ids for id in range(*ids))
         if not response.uses_placement:
             # Earlier releases send no `last_group`. Each change is an add or a remove, and each add takes the next id.
             added = (response.group_changes + len(response.groups) - 1) // 2

@@ -19,6 +19,7 @@ from raftlog.admin.values import (
 from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import ForgottenRange, SnapshotInfo
+from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.writing.retention import KeepRule, Removal
 from raftlog.core.ids import GroupId, Micros
 
@@ -92,6 +93,11 @@ class ArchiverContext:
     last_group: int = 0
     """The highest group id that the cluster has given out."""
     uses_placement: bool = False
+    uses_splits: bool = False
+    lineage: Lineage = field(default_factory=Lineage)
+    """The splits that the cluster or the archive knows."""
+    unused_groups: frozenset[int] = frozenset()
+    """The group ids that cancelled splits had reserved."""
     addresses: dict[int, str] = field(default_factory=dict)
     """The address of each member, by node id."""
     locations: dict[GroupId, GroupLocation] = field(default_factory=dict)

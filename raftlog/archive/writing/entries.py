@@ -64,6 +64,7 @@ class EntryArchiver:
         self.name = name
         self.index, self.time = mark.index, mark.time
         self.resumed_at, self.since = mark.index, mark.since
+        self.birth = mark.birth
         self._checksum, self._last_size = mark.checksum, 0
         self.complete_until: Micros = mark.complete_until
         self.complete_since: float | None = None
@@ -99,6 +100,7 @@ class EntryArchiver:
             complete_until=self.complete_until,
             checksum=self._checksum,
             since=self.since,
+            birth=self.birth,
         )
 
     async def run(self) -> None:

@@ -23,6 +23,7 @@ from raftlog.archive.files.format import ForgottenRange, GroupMark, Mark, Snapsh
 from raftlog.archive.writing.context import ArchiverContext, HistoryRewritten
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
+from raftlog.core.split import replacing_split
 
 SCRUB_FILES, SCRUB_BYTES = 8, 1 << 20
 """The limits of one scrub: the number of files, and the average number of bytes."""
@@ -96,9 +97,16 @@ def find_gaps(
     group = usable.mark
     if group.left_out or not mark.since:
         return []
-    created_at = next((file.first_time for file in usable.entries[:1] if file.first == 1), 0)
+    created_at = next((file.first_time for file in usable.entries[:1] if file.first == 1), usable.born_at)
     start = max(group.since or mark.since, created_at)
     end = max(group.ended_at or group.complete_until, group.time)  # a node's clock may be behind the log time
+    split = replacing_split(mark.splits, usable.group)
+    if (
+        group.ended
+        and split is not None
+        and group.index >= split.seals[usable.group - split.first_parent].index
+    ):
+        end = group.time  # the entries after a parent's seal mean nothing
     if group.ended_at and not usable.snapshots:
         start = min(start, end)  # however short its life was, the whole state machine is missing
     ranges = [

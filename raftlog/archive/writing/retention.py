@@ -24,8 +24,8 @@ from raftlog.archive.files.format import (
 )
 from raftlog.archive.files.store import Store, total_size
 from raftlog.archive.moments import parse_micros, time_text
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId, Micros
+from raftlog.core.split import public_name
 from raftlog.util.units import format_duration
 
 MAX_MOMENTS = 10_000
@@ -237,7 +237,7 @@ def describe_suspension(
     ]
     if not suspended:
         return ""
-    names = dict.fromkeys(time_range.machine or without_shard(name) for name, time_range in suspended)
+    names = dict.fromkeys(time_range.machine or public_name(name) for name, time_range in suspended)
     last = max((time_range for _, time_range in suspended), key=lambda time_range: time_range.end)
     return (
         f"writes to {', '.join(names)} are not archived until {time_text(last.end)}, because that time is "
@@ -329,7 +329,9 @@ def _needed_files(catalog: GroupCatalog, plan: RetentionPlan) -> set[SnapshotFil
     bases = [base for first in recent[:1] for base in islice(catalog.base_snapshots(first.first - 1), 1)]
     for base in bases + ([] if catalog.mark.ended or catalog.mark.left_out else catalog.snapshots[-1:]):
         needed.update((base, *(file for file in catalog.entries if file.last > base.last)))
-    if not (catalog.snapshots or catalog.mark.ended or catalog.mark.left_out) and catalog.file_with(1):
+    if not (catalog.snapshots or catalog.mark.ended or catalog.mark.left_out) and catalog.file_with(
+        catalog.mark.birth + 1
+    ):
         # The first state of a new group is still to come, and these entries follow it.
         needed.update(catalog.entries)
     return needed

@@ -5,13 +5,13 @@ from contextlib import aclosing
 
 import msgspec
 
-from raftlog.admin.snapshots import fetch_manifest, fetch_parts, take_snapshot
-from raftlog.admin.values import LogResponse, RunningClass
+from raftlog.admin.snapshots import fetch_manifest, fetch_parts, read_head, take_snapshot, verify_manifest
+from raftlog.admin.values import LogRequest, LogResponse, RunningClass
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.files.archive_files import compress
 from raftlog.archive.files.catalog import GroupCatalog
-from raftlog.archive.files.format import SnapshotFile, SnapshotInfo, folder
-from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext
+from raftlog.archive.files.format import FOREVER, SnapshotFile, SnapshotInfo, folder
+from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.entries import EntryArchiver
 from raftlog.core.digests import UNKNOWN_ORIGIN
 from raftlog.core.membership import decode_membership
@@ -21,6 +21,9 @@ from raftlog.storage.snapshots.manifest import encode_manifest
 REPLAY_BYTES = 64 << 20
 """A snapshot is due after this many bytes of entries, or after the last snapshot's size if that is greater."""
 _STALL_SECONDS = 30.0
+_FIRST_SNAPSHOT_SECONDS = 20.0
+"""How long to wait for a failing node that may have a child's first snapshot. Below `ONCE_SECONDS`."""
+_READ_SECONDS = 2.0
 
 
 class SnapshotArchiver:
@@ -43,6 +46,7 @@ class SnapshotArchiver:
         """The value of `EntryArchiver.written` when the newest snapshot was taken."""
         self._failures = 0
         self._has_copied = False
+        self._first_snapshot_deadline = 0.0
 
     @property
     def has_base_snapshot(self) -> bool:
@@ -57,6 +61,10 @@ class SnapshotArchiver:
         """
         files, infos, group = self._context.files, self._context.infos, self._group
         previous, self._newest = self._newest, None
+        if usable.born_at and self._entries.since != FOREVER:
+            self._entries.since = max(
+                self._entries.since, usable.born_at
+            )  # an estimate may precede the split
         self.newest_name = files.snapshot_name(group, catalog.snapshots[-1]) if catalog.snapshots else ""
         # After a clock has gone back, the replacement of a snapshot can sort before that snapshot.
         newest = [
@@ -104,7 +112,7 @@ class SnapshotArchiver:
         return "after many entries" if entries.written - self._written >= max(REPLAY_BYTES, info.size) else ""
 
     async def copy(self, reason: str) -> None:
-        """Archive a current snapshot or, if the archive has the whole log, just the empty initial state.
+        """Archive a current snapshot or, if the archive has the whole log, just the initial state.
 
         Raises StoreFailed, or one of NODE_ERRORS.
         """
@@ -125,6 +133,8 @@ class SnapshotArchiver:
                 # An earlier archiver may have encrypted the first entries for other keys. Unknown keys make
                 # a full snapshot due, after which the latest moment needs the current keys only.
                 info = msgspec.structs.replace(info, keys="")
+        elif (first := await self._copy_first_snapshot(running, response)) is not None:
+            file, info = first
         else:
             manifest, parts = await self._copy_snapshot(address)
             file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, response.current_at)
@@ -139,10 +149,53 @@ class SnapshotArchiver:
         """Return whether the archive has the group's log from the first entry on, and the class has never changed."""
         if self.newest_name or not response.birth or response.origin.lineage or self._entries.run_start:
             return False
+        return not self._entries.birth and await self._has_whole_log()
+
+    async def _has_whole_log(self) -> bool:
         catalog = await self._context.offload(
             GroupCatalog.load, self._context.files, self._group, self._entries.mark
         )
-        return bool(catalog.last_contiguous(0) >= catalog.mark.index)
+        return bool(catalog.last_contiguous(self._entries.birth) >= catalog.mark.index)
+
+    async def _copy_first_snapshot(
+        self, running: RunningClass, response: LogResponse
+    ) -> tuple[SnapshotFile, SnapshotInfo] | None:
+        """Copy the snapshot with which a split has started the group, if the archive has all later entries.
+
+        Return None if that is not so, or no node has the snapshot any more.
+        """
+        context, entries, group = self._context, self._entries, self._group
+        if not entries.birth or self.newest_name or not await self._has_whole_log():
+            return None
+        cluster, failure = context.files.identity.cluster_id, None
+        request = LogRequest(cluster, group, first=1, linearizable=False)
+        for address in context.sources(group):
+            try:
+                if not (
+                    encoded := (await context.nodes.read_log(address, request, _READ_SECONDS)).first_snapshot
+                ):
+                    continue
+                manifest = verify_manifest(encoded, address, cluster, group, entries.birth)
+                file = SnapshotFile(entries.birth, manifest.meta.log_time, manifest.meta.log_time)
+                if any(time_range.covers_snapshot(entries.name, file) for time_range in context.forgotten):
+                    return None
+                async with aclosing(fetch_parts(context.nodes, address, manifest)) as parts:
+                    head, _ = await read_head(address, group, parts)
+                info = self._info(running, response, await self._copy_parts(address, manifest), manifest.size)
+            except NODE_ERRORS as error:
+                failure = error
+                continue
+            # Another snapshot is due if the class has changed since, or the keys of the first entries may have.
+            return file, msgspec.structs.replace(
+                info,
+                origin=head.origin,
+                command_version=manifest.meta.membership.membership.versions.command_version,
+                keys="" if entries.resumed_at > entries.birth else info.keys,
+            )
+        self._first_snapshot_deadline = self._first_snapshot_deadline or now() + _FIRST_SNAPSHOT_SECONDS
+        if failure is not None and entries.since and now() < self._first_snapshot_deadline:
+            raise failure
+        return None
 
     async def _copy_snapshot(self, address: str) -> tuple[Manifest, tuple[str, ...]]:
         """Copy from the node that gives the entries or, after a failure, from the next node.
@@ -159,20 +212,26 @@ class SnapshotArchiver:
             manifest = await fetch_manifest(
                 context.nodes, address, files.identity.cluster_id, group, taken.index
             )
-            existing = set(await context.offload(files.store.names, folder(group, "parts")))
-            stored = self._stored_names((manifest.name, *manifest.part_names), existing)
-            names = [files.part_name(group, part) for part in stored]
-            intact = existing - context.damaged
-            wanted = [number for number, name in enumerate(names) if number and name not in intact]
-            async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
-                for number in wanted:
-                    await self._write(names[number], await anext(parts))
+            stored = await self._copy_parts(address, manifest)
         except NODE_ERRORS:
             self._failures += 1
             raise
         self._failures = 0
-        await self._write(names[0], encode_manifest(manifest))
         return manifest, stored
+
+    async def _copy_parts(self, address: str, manifest: Manifest) -> tuple[str, ...]:
+        """Write a snapshot's missing parts and its manifest, and return the stored names of the manifest and parts."""
+        context, files, group = self._context, self._context.files, self._group
+        existing = set(await context.offload(files.store.names, folder(group, "parts")))
+        stored = self._stored_names((manifest.name, *manifest.part_names), existing)
+        names = [files.part_name(group, part) for part in stored]
+        intact = existing - context.damaged
+        wanted = [number for number, name in enumerate(names) if number and name not in intact]
+        async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
+            for number in wanted:
+                await self._write(names[number], await anext(parts))
+        await self._write(names[0], encode_manifest(manifest))
+        return stored
 
     def _stored_names(self, parts: Iterable[str], existing: Collection[str]) -> tuple[str, ...]:
         """Choose the parts' names in the archive, so that no file is shared that may be encrypted for other keys."""

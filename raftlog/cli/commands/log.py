@@ -18,6 +18,7 @@ from raftlog.core.ids import GroupId
 from raftlog.core.membership import Membership, decode_membership
 from raftlog.core.persistent_state import HardState
 from raftlog.machine.naming import group_label
+from raftlog.machine.seal import SEAL, describe_seal_change
 from raftlog.storage import Disk, LocalDisk
 from raftlog.storage.directory.identity import FILE as IDENTITY
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE, RESTORING
@@ -381,6 +382,8 @@ def _entry_fields(entry: Entry, *, payloads: bool) -> dict[str, object]:
         if entry.kind is EntryKind.COMMANDS:
             commands = decode_commands(entry.payload)
             fields["commands"] = len(commands)
+            if seals := [command for command in commands if command.machine == SEAL]:
+                fields["change"] = describe_seal_change(seals[-1].body)
             if payloads:
                 fields["bodies"] = [
                     f"{command.client_id:x}/{command.sequence} {command.body!r}" for command in commands

@@ -478,7 +478,9 @@ class SnapshotSchedule:
         # On a full disk, do not wait for peers that still read an old snapshot.
         now = self._context.clock.monotonic() if keep_count == KEPT_SNAPSHOTS else None
         self._has_leftovers = True
-        await self._context.wal.snapshots.keep_newest(self._group, keep_count, now=now)
+        await self._context.wal.snapshots.keep_newest(
+            self._group, keep_count, now=now, also=self._unarchived_start
+        )
         self._has_leftovers = False
         try:
             index = await self._last_droppable()
@@ -491,6 +493,18 @@ class SnapshotSchedule:
             self._raft.compact(index, log_time, self._context.clock.monotonic())
             self._context.schedule_full_run()
         return True
+
+    @property
+    def _unarchived_start(self) -> Manifest | None:
+        """The first snapshot of a split's child, while an archive lacks the child and the log follows that snapshot."""
+        wal = self._context.wal
+        if (
+            (first := wal.first_snapshot(self._group)) is None
+            or wal.full
+            or self._context.archived(self._group) != 0
+        ):
+            return None
+        return first if self._raft.state.log.first == first.meta.last.index + 1 else None
 
     @property
     def _known_snapshots(self) -> tuple[Manifest, ...]:

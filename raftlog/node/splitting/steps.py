@@ -36,6 +36,7 @@ def cancel(listed: GroupList, split: Split, reason: str) -> GroupList:
         listed,
         splits=tuple(each for each in listed.splits if each != split),
         cancelled_splits=(*listed.cancelled_splits, (split.name, reason)),
+        unused_ids=(*listed.unused_ids, (split.first_child, split.first_child + split.shards)),
     )
 
 

@@ -364,8 +364,10 @@ class Snapshots:
         """Record that data of a snapshot was sent to a peer, so that `keep_newest` retains the snapshot for a while."""
         self._sent_at[manifest.id] = now
 
-    async def keep_newest(self, group: GroupId, count: int = 1, *, now: Micros | None = None) -> None:
-        """Remove all except the newest `count` snapshots of a group.
+    async def keep_newest(
+        self, group: GroupId, count: int = 1, *, now: Micros | None = None, also: Manifest | None = None
+    ) -> None:
+        """Remove all except the newest `count` snapshots of a group, and the snapshot `also`.
 
         If `now` is given, snapshots that were sent to a peer within the last `HOLD_TIME` are kept too, up to the
         `MAX_HELD` sent most recently. Otherwise a transfer that outlasts the snapshot interval would never finish.
@@ -374,7 +376,7 @@ class Snapshots:
             DiskError: a removal failed. The next call removes the leftovers.
         """
         assert count >= 1, "the newest snapshot is what the log relies on"
-        older = self.all(group)[:-count]
+        older = [manifest for manifest in self.all(group)[:-count] if manifest != also]
         held = () if now is None else self._held(older, now)
         for manifest in older:
             if manifest in held:

@@ -50,6 +50,7 @@ from raftlog.storage.segments.records import (
     encode_writes,
 )
 from raftlog.storage.snapshots import PART_SIZE, Snapshots
+from raftlog.storage.snapshots.manifest import Manifest
 from raftlog.storage.wal.opening import bootstrap, install_writes, prepare_log, random_id, reset_writes
 from raftlog.storage.wal.recovery import ExaminedLog, OnRead
 from raftlog.storage.wal.repair import quarantine_segments
@@ -379,6 +380,15 @@ class Wal:
         for checkpoint in new_groups:
             log = self._groups[checkpoint.group] = GroupLog(checkpoint)
             log.created_after(range(self._first, segment + 1))
+
+    def first_snapshot(self, group: GroupId) -> Manifest | None:
+        """Return the snapshot with which a split has started a group, if this node has that snapshot."""
+        if (listed := self.listed.find(group)) is None or (birth := listed.birth) is None:
+            return None
+        snapshots = self.snapshots.all(group)
+        return next(
+            (each for each in snapshots if (each.meta.last, each.digest) == (birth.seal, birth.digest)), None
+        )
 
     def _first_checkpoint(self, listed: ListedGroup) -> GroupCheckpoint:
         """Return the start of a new replica's log: a child's agreed first snapshot if this node has it, or nothing."""

@@ -98,7 +98,13 @@ async def report_archive_gap(deployment: Deployment, random: Random) -> int:
         try:
             cluster = ClusterId((await operator.status(node.address())).cluster_id)
             report = ArchiveReport(
-                cluster=cluster, archive=7, archiver=7, place="other", runs=True, knows_placement=True
+                cluster=cluster,
+                archive=7,
+                archiver=7,
+                place="other",
+                runs=True,
+                knows_placement=True,
+                knows_splits=True,
             )
             with suppress(Refused):  # a node may reject the report, or accept it and cope
                 await operator.report_archive(

@@ -1,0 +1,225 @@
+"""Backups and salvages at every stage of a split, and restores with more shards."""
+
+import asyncio
+import json
+
+import pytest
+
+from raftlog.admin.backup.format import BackupRefused
+from raftlog.admin.backup.online import BackupOptions
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.resharding import multiply_shards
+from raftlog.admin.backup.restore import restore
+from raftlog.admin.backup.salvage import CannotSalvage, salvage
+from raftlog.core.split import replacing_split
+from raftlog.machine.naming import spec_of_class
+from raftlog.testing.loop import run
+from raftlog.testing.network import NetworkConditions
+from raftlog.util.clock import SystemClock
+from tests.integration.splitting.test_groups import USERS, Visits, seals_of, visit, without_builders
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.admin.backup.test_salvage import offline_node_of
+from tests.support.cluster import (
+    Host,
+    SimulatedCluster,
+    cluster_test,
+    leader_of,
+    run_cluster,
+    wait_for_leader,
+)
+from tests.support.placement import add_placed, begin_split, group_list, hosts_of, split_machine
+from tests.support.polling import until
+from tests.support.processes import raftlog
+from tests.support.tally import Tally
+
+pytestmark = pytest.mark.medium
+
+STUCK = ["{bob}/stuck"]
+"""A key that keeps the second of two parents from being divided."""
+
+
+def restored_counts(file):
+    """Restore a backup, and let any split end. Return the number of groups of `Visits`, and the users' counts."""
+    contents = check_backup(file)
+    for state in contents.groups:
+        assert state.seal or not replacing_split(contents.listed.splits, state.group)
+
+    async def main():
+        first = Visits if contents.groups[0].machine == Visits.name else Tally
+        world = SimulatedCluster(
+            1, machine=first, weather=NetworkConditions(), cluster=contents.header.cluster + 1
+        )
+        world.hosts = world.founders = [Host(world, 10 * world.cluster)]
+        await restore(file, contents, [world.hosts[0].disk], clock=world.clock)
+        await world.start()
+        await wait_for_leader(world)
+        await asyncio.sleep(2)
+        await visit(world, users=STUCK)
+        await visit(world, Visits.forget, users=STUCK)
+        await until(lambda: not group_list(world).is_splitting, 120, interval=0.2)
+        counts = {count - 1 for count in await visit(world)}
+        await asyncio.sleep(1)
+        node = world.hosts[0].node
+        states = [node.replica(group).applier.machine for group in node.groups()]
+        assert sorted(
+            user for state in states if isinstance(state, Visits) for user in state.counts
+        ) == sorted(USERS)
+        shards = len(group_list(world).groups_of("visits"))
+        await world.stop()
+        return shards, counts
+
+    return run(main(), seed=1)
+
+
+async def split_half(world):
+    """Split the first of two shards, and leave the split waiting for the second."""
+    await visit(world, users=STUCK)
+    await begin_split(world, "visits", 4, keep_parents=10_000_000)
+    await until(lambda: "does not divide" in group_list(world).splits[0].problem, 60, interval=0.1)
+
+
+async def finish_split(world):
+    await visit(world, Visits.forget, users=STUCK)
+    await split_machine(world, "visits", 4)
+    await until(lambda: all(seal.is_released for seal in seals_of(world, 2)))
+
+
+async def copy_directory(host, folder):
+    await asyncio.sleep(0.3)
+    await host.stop()
+    folder.mkdir()
+    for file in await host.disk.names():
+        (folder / file).write_bytes(await host.disk.read(file, 0, await host.disk.size(file)))
+    await host.start()
+    await asyncio.sleep(3)
+
+
+def salvaged(directory, first=Tally, **options):
+    async def main():
+        offline, clock = await offline_node_of(directory), SystemClock()
+        await salvage(
+            directory, offline, file, machine=first, load_machine=lambda group: Visits, clock=clock, **options
+        )
+
+    file = directory.with_suffix(".salvaged")
+    asyncio.run(main())
+    return file
+
+
+@pytest.fixture(scope="module")
+def stages(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("stages")
+
+    async def scenario(world):
+        async def save(stage):
+            await back_up_to(SimNodes(world), folder / f"{stage}.latest", BackupOptions(latest=True))
+            await copy_directory(world.hosts[2], folder / stage)
+            await back_up_to(SimNodes(world), folder / f"{stage}.online")
+
+        await add_placed(world, "visits", Visits, shards=2)
+        await visit(world)
+        await visit(world, users=STUCK)
+        with without_builders():
+            await begin_split(world, "visits", 4)
+            await until(lambda: all(seals_of(world, 1)))
+            await save("sealed")
+        await until(lambda: group_list(world).splits[0].seals, 60, interval=0.1)
+        await split_half(world)
+        await save("half")
+        await finish_split(world)
+        await save("finished")
+
+    run_cluster(scenario)
+    return folder
+
+
+@pytest.mark.parametrize("kind", ["online", "latest", "salvaged"])
+@pytest.mark.parametrize("stage, shards", [("sealed", 2), ("half", 4), ("finished", 4)])
+def test_every_stage_of_a_split_restores_each_key_once(stages, stage, shards, kind):
+    file = salvaged(stages / stage) if kind == "salvaged" else stages / f"{stage}.{kind}"
+    assert restored_counts(file) == (shards, {1})
+
+
+@cluster_test()
+async def test_a_backup_starts_over_if_a_parent_releases_its_state(world, tmp_path):
+    [parent] = await add_placed(world, "visits", Visits)
+
+    class Nodes(SimNodes):
+        async def snapshot(self, address, group, **options):
+            if group == parent:
+                await split_machine(world, "visits", 2)
+                await until(lambda: all(seal.is_released for seal in seals_of(world, parent)))
+            return await super().snapshot(address, group, **options)
+
+    backup = await back_up_to(Nodes(world), tmp_path / "b")
+    assert [group.name for group in backup.groups[1:]] == ["visits~1", "visits.0", "visits.1"]
+
+
+def test_a_salvage_builds_children_that_the_survivor_lacks_from_their_parent(tmp_path):
+    async def scenario(world):
+        await visit(world)
+        survivor = next(host for host in world.hosts if host is not leader_of(world))
+        survivor.node.machines._reconcile = lambda listed: asyncio.Event().wait()
+        groups = await split_machine(world, "visits", 2)
+        await until(lambda: all(seal.is_released for seal in seals_of(world, 0)))
+        assert survivor not in hosts_of(world, groups[0])
+        await copy_directory(survivor, tmp_path / "voter")
+        await copy_directory(
+            next(host for host in world.hosts if not group_list(world).is_on(groups[0], host.id)),
+            tmp_path / "other",
+        )
+
+    run_cluster(scenario, machine=Visits, nodes=4)
+    assert restored_counts(salvaged(tmp_path / "voter", Visits)) == (2, {1})
+    with pytest.raises(CannotSalvage, match=r"no current replica of visits\.0"):
+        salvaged(tmp_path / "other", Visits)
+    assert restored_counts(salvaged(tmp_path / "other", Visits, accept_loss=["visits"])) == (2, {1})
+
+
+def multiplied(file, target, **shards):
+    asyncio.run(
+        multiply_shards(file, check_backup(file), target, shards, classes={"visits": Visits, "tally": Tally})
+    )
+    return target
+
+
+def test_a_restore_multiplies_the_shards_equally_on_every_node(stages, tmp_path):
+    one, other = (multiplied(stages / "finished.online", tmp_path / name, visits=8) for name in "ab")
+    assert one.read_bytes() == other.read_bytes()
+    assert restored_counts(one) == (8, {1})
+
+
+def test_a_restore_shards_the_first_state_machine(tmp_path, monkeypatch):
+    async def scenario(world):
+        await visit(world)
+        await asyncio.sleep(2)
+        await back_up_to(SimNodes(world), tmp_path / "b")
+
+    run_cluster(scenario, machine=Visits)
+    assert restored_counts(multiplied(tmp_path / "b", tmp_path / "more", visits=5)) == (5, {1})
+
+    monkeypatch.syspath_prepend(tmp_path)  # commands change the path, and this restores it
+    words = "restore", tmp_path / "b", "--data-dir", tmp_path / "node", "--shards", "visits=2"
+    assert "name its class with --machine" in raftlog(*words).err
+    result = raftlog(*words, "--machine", spec_of_class(Visits), "--json")
+    assert [group["name"] for group in json.loads(result.out)["groups"]] == [
+        "visits~1",
+        "visits.0",
+        "visits.1",
+    ]
+
+
+@pytest.mark.parametrize(
+    "stage, shards, problem",
+    [
+        ("finished", {"visits": 6}, "choose 8, 12, 16"),
+        ("finished", {"carts": 2}, "it has: tally, visits"),
+        ("finished", {"tally": 2}, "Tally"),
+        ("half", {"visits": 8}, "restore it without --shards"),
+        ("sealed", {"visits": 6}, "visits.1 cannot be divided: .*does not divide"),
+    ],
+)
+def test_an_impossible_multiplication_leaves_no_file(stages, tmp_path, stage, shards, problem):
+    with pytest.raises(BackupRefused, match=problem):
+        multiplied(stages / f"{stage}.online", tmp_path / "more", **shards)
+    assert not list(tmp_path.iterdir())
