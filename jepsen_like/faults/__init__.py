@@ -324,7 +324,7 @@ class NewCluster(Fault, frozen=True, kw_only=True):
 
 # -- further groups
 
-MachineName: TypeAlias = Literal["key-value", "sql", "topics"]
+MachineName: TypeAlias = Literal["key-value", "sql", "topics", "journals"]
 """The state machine of a group, which also selects the client workload (node tier)."""
 
 
@@ -369,7 +369,7 @@ class SteerMoves(Fault, frozen=True, kw_only=True):
 
 
 class SetReplicas(Fault, frozen=True, kw_only=True):
-    """An operator changes the number of replicas of a placed state machine."""
+    """An operator changes the number of replicas of a state machine, which places it if it was on all nodes."""
 
     name: str
     replicas: int
@@ -405,6 +405,54 @@ class Maintenance(Fault, frozen=True, kw_only=True):
 
     how: MaintenanceName
     span: Micros
+
+
+# -- splits
+
+
+class SplitMachine(Fault, frozen=True, kw_only=True):
+    """An operator splits the state machine `journals`, and tries again until the split has finished."""
+
+    shards: int
+    keep_parents: Micros = 0
+    """How long the parents stay afterwards, or 0 for the default, which outlasts the run."""
+
+
+SplitStep: TypeAlias = Literal["begun", "attempt", "sealed", "built", "started", "elected", "finished"]
+"""A step of a split, reached when the first node has taken it. `attempt` to `elected` recur for each parent."""
+SplitVictims: TypeAlias = Literal["driver", "leader", "follower", "followers", "all"]
+"""The leader of group 0, or nodes by their roles in the parent. At the step `elected`, the roles are in the child."""
+SplitTrouble: TypeAlias = Literal[
+    "crash",
+    "kill",
+    "stop",
+    "pause",
+    "partition",
+    "lost-responses",
+    "disk-full",
+    "disk-stall",
+    "disk-fails",
+    "damage",
+    "damage-snapshot",
+    "slow-commands",
+    "division-fails",
+    "cancel",
+    "backup",
+    "restore-point",
+]
+
+
+class AtSplitStep(Fault, frozen=True, kw_only=True):
+    """A fault or operator action that waits for a step of a split, and then lasts for `span`.
+
+    A `backup`, and the archive at a `restore-point`, are restored into a new cluster after the run.
+    """
+
+    step: SplitStep
+    occurrence: int = 1
+    how: SplitTrouble
+    victims: SplitVictims = "leader"
+    span: Micros = 0
 
 
 # -- the state machine's own code
@@ -557,6 +605,8 @@ AnyFault: TypeAlias = (
     | SetReplicas
     | MoveScenario
     | Maintenance
+    | SplitMachine
+    | AtSplitStep
 )
 
 

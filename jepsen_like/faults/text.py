@@ -77,6 +77,10 @@ def short_fault_text(fault: AnyFault | FixtureOnly) -> str:
             return f"give {fault.name} {fault.replicas} replicas"
         case faults.MoveScenario():
             return f"scenario {fault.how}"
+        case faults.SplitMachine():
+            return f"split the journals into {fault.shards} shards"
+        case faults.AtSplitStep():
+            return f"at the split's step {fault.step} #{fault.occurrence}: {fault.how} ({fault.victims})"
         case faults.Maintenance():
             return f"maintenance: {fault.how}"
         case faults.RemoveGroup():

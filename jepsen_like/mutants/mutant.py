@@ -13,7 +13,15 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import Maintenance, MaintenanceName, MoveScenario, ScenarioName, name
+from jepsen_like.faults import (
+    AtSplitStep,
+    Maintenance,
+    MaintenanceName,
+    MoveScenario,
+    ScenarioName,
+    SplitTrouble,
+    name,
+)
 from jepsen_like.sim.campaign.worker_pool import ENDLESS
 from jepsen_like.sim.plan import MachineName, Plan, Tier
 from jepsen_like.sim.swarm import (
@@ -22,6 +30,7 @@ from jepsen_like.sim.swarm import (
     FIRST_MAINTENANCE_SEED,
     FIRST_PLACEMENT_SEED,
     FIRST_RESET_SEED,
+    SPLIT_SEEDS,
 )
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
@@ -68,10 +77,16 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `Maintenance` that the plan must have. Seeds then start at `FIRST_MAINTENANCE_SEED`."""
     resets: bool = False
     """Whether cuts must reset connections while clients read by lease. Seeds then start at `FIRST_RESET_SEED`."""
+    splits: bool = False
+    """Whether the plan must split a state machine. Seeds then start with `SPLIT_SEEDS`."""
+    during_split: SplitTrouble | None = None
+    """The `AtSplitStep` that a plan with splits must have."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.splits:
+            return SPLIT_SEEDS.start
         if self.resets:
             return FIRST_RESET_SEED
         if self.maintenance:
@@ -98,6 +113,8 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, MoveScenario)))
             and self.maintenance
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, Maintenance)))
+            and self.during_split
+            in (None, *(fault.how for fault in plan.faults if isinstance(fault, AtSplitStep)))
             and (not self.resets or (plan.resets == "crashes and cuts" and plan.workload.leases > 0))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)

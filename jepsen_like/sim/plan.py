@@ -11,7 +11,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AnyFault, Drift, MoveScenario, ends
+from jepsen_like.faults import AddGroup, AnyFault, Drift, MoveScenario, ends
 from jepsen_like.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
@@ -195,6 +195,14 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         if any(isinstance(fault, MoveScenario) and fault.how == "deposed-leader" for fault in self.faults):
             return False
         return all(abs(fault.ppm) <= MAX_LEASE_DRIFT_PPM for fault in self.faults if isinstance(fault, Drift))
+
+    @property
+    def has_journals(self) -> bool:
+        """Whether the run has the state machine that can be split. Clients then call no other state machine."""
+        return "journals" in (
+            self.machine,
+            *(fault.machine for fault in self.faults if isinstance(fault, AddGroup)),
+        )
 
     def zone_of(self, node: int) -> str:
         """Return the zone of the node with this number, or an empty string for the default."""

@@ -41,6 +41,8 @@ SimulatedOnly: TypeAlias = (
     | faults.SteerMoves
     | faults.SetReplicas
     | faults.MoveScenario
+    | faults.SplitMachine
+    | faults.AtSplitStep
     | faults.Maintenance
 )
 """The faults that only the simulator can inject, because they need access to a node's memory."""
@@ -288,6 +290,8 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             | faults.SteerMoves()
             | faults.SetReplicas()
             | faults.MoveScenario()
+            | faults.SplitMachine()
+            | faults.AtSplitStep()
             | faults.Maintenance()
         ):
             named = tuple(nodes)

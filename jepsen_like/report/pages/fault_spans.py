@@ -71,6 +71,8 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.SteerMoves()
             | faults.SetReplicas()
             | faults.MoveScenario()
+            | faults.SplitMachine()
+            | faults.AtSplitStep()
             | faults.Maintenance()
         ):
             return "process"

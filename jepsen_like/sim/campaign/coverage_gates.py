@@ -7,7 +7,7 @@ A gate is the name of a trace counter, such as `fault/crash`, `role/leader/accep
 from collections.abc import Iterator, Mapping
 from typing import get_args
 
-from jepsen_like.faults import ScenarioName, TableChange
+from jepsen_like.faults import ScenarioName, SplitStep, SplitTrouble, TableChange
 from jepsen_like.sim.plan import Tier
 from raftlog.util.failpoints import ALL
 
@@ -150,3 +150,20 @@ MAINTENANCE_GATES: Mapping[Tier, tuple[str, ...]] = {
     "node": tuple(dict.fromkeys((*PLACEMENT_GATES["node"], *ONLY_MAINTENANCE_GATES))),
 }
 """The gates for seeds from `FIRST_MAINTENANCE_SEED` on."""
+_SPLITS = """
+    event/split-of-first event/split-of-unplaced event/split-of-placed event/split-of-sharded event/split-of-children
+    event/split-cancelled event/split-attempt-withdrawn event/parents-removed event/first-placement
+    event/child-began-empty event/replica-moved event/retry-in-child event/idempotency-key-repeated
+    event/timer-inherited event/command-after-seal event/session-renewed event/resumed-across-split event/events-gone
+    event/log-compacted effect/lost-writes effect/split-restored-from-backup effect/split-restored-from-archive
+    effect/running-split-restored
+"""
+SPLIT_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": GATES["core"],
+    "node": (
+        *_SPLITS.split(),
+        *(f"effect/fault-when-{step}" for step in get_args(SplitStep)),
+        *(f"effect/split-meets-{how}" for how in get_args(SplitTrouble)),
+    ),
+}
+"""The gates for `SPLIT_SEEDS`."""

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from jepsen_like.faults import MachineName
+from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.kv_unversioned_edit import Mended
 from jepsen_like.sim.machines.kv_v1 import Store
 from jepsen_like.sim.machines.kv_v2 import Migrated
@@ -14,5 +15,6 @@ CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
     "key-value": (Store, Mended, Migrated),
     "sql": (Tables, WiderTables),
     "topics": (Records,),
+    "journals": (Journals,),
 }
 """The classes of each state machine in upgrade order. The key is also the `spec` of an added group."""

@@ -1,18 +1,21 @@
 """Restores a simulated cluster's state into a new cluster with the real backup, salvage and restore code.
 
-A run ends with this check if its plan contains the fault `NewCluster`.
+A run ends with this check if its plan contains the fault `NewCluster`, or takes a backup during a split.
 """
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from jepsen_like.faults import NewCluster
+from jepsen_like.sim.node.archiving.checks import open_final_archive
+from jepsen_like.sim.node.archiving.record import ArchiveRecord
 from jepsen_like.sim.node.clients.callers import Caller, ClientWorkload, run_client_process, run_on_hosts
+from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.context import client_address
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.ports import new_scratch_folder
@@ -26,13 +29,16 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.backup.salvage import salvage
 from raftlog.admin.bootstrap import initialise
+from raftlog.archive.moments import Moment
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import ClusterId
+from raftlog.core.ids import ClusterId, Micros
+from raftlog.machine.calls import CallError
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.address import Address
 from raftlog.storage import LocalDisk
 from raftlog.storage.directory.restored import Share
 from raftlog.testing.admin_port import SimAdminPort
+from raftlog.testing.clock import EPOCH
 from raftlog.testing.determinism_guard import outside
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import SimNetwork
@@ -58,7 +64,7 @@ async def check_new_cluster(world: World, workload: ClientWorkload, fault: NewCl
     world.effects.count(f"new-cluster-from-{fault.source}")
     world.trace.note("net", "heal", f"a new cluster begins with a {fault.source}")
     try:
-        contents = check_backup(file)
+        check_backup(file)
     except BackupRefused:
         if not world.uses_next_release:
             raise
@@ -66,17 +72,73 @@ async def check_new_cluster(world: World, workload: ClientWorkload, fault: NewCl
         return
     if world.listed.groups:
         world.effects.count("new-cluster-of-groups")
+    async with _restored_cluster(world, file, hosts[0]) as (network, _):
+        await _audit(world, workload, network)
+
+
+async def check_restored_split(world: World, workload: JournalWriters, file: Path, moment: Micros) -> None:
+    """Check that a cluster restored from a step of a split ends that split, and serves each key once (G19).
+
+    The backup must have what clients had seen by the virtual time `moment`. The original cluster is shut down.
+    """
+    for host in world.hosts:
+        host.kill()
+    if check_backup(file).listed.is_splitting:
+        world.effects.count("running-split-restored")
+    async with _restored_cluster(world, file, world.hosts[0]) as (network, servers):
+
+        def is_settled() -> bool:
+            return all(server.node and not server.node.machines.listed.is_splitting for server in servers)
+
+        async def use(caller: Caller) -> None:
+            try:
+                await workload.audit_restored(caller, moment)
+            except* CallError as errors:
+                raise Violation("G19", f"a restored cluster does not serve: {errors.exceptions[0]}") from None
+
+        if not await world.wait_until(round(_TIMEOUT * 1e6), is_settled):
+            raise Violation("G19", f"a restored cluster does not end its split within {_TIMEOUT} s")
+        addresses = [client_address(name) for name in NAMES]
+        await run_on_hosts(
+            world,
+            {"audit": run_client_process(world, "audit", addresses, use, deadline=_TIMEOUT, network=network)},
+        )
+
+
+def backup_from_archive(world: World, record: ArchiveRecord, moment: Micros) -> Path | None:
+    """Write a backup of a virtual time. Return None if the archive was not complete by then."""
+    assert world.files is not None, "a run with an archive needs a temporary folder"
+    if record.complete_at is None or EPOCH + moment < record.complete_at:
+        return None
+    file = world.files / f"moment-{moment}"
+
+    async def write() -> None:
+        await asyncio.to_thread(
+            open_final_archive(world, record).write_backup, file, Moment(EPOCH + moment), replace=True
+        )
+
+    _run_in_real_time(write(), "G19")
+    return file
+
+
+@asynccontextmanager
+async def _restored_cluster(
+    world: World, file: Path, host: Host
+) -> AsyncIterator[tuple[SimNetwork, list[SimServer]]]:
+    """Restore a backup with the clock of `host`, and run the new cluster on its own network."""
     async with AsyncExitStack() as stack:
         network = SimNetwork(world.random_for("new network"), world.loop)
         disks = [SimDisk(world.random_for(f"disk of {name}")) for name in NAMES]
         is_divided = world.random_for("shares").random() < 0.5
         shares = [Share(number + 1, len(disks)) for number in range(len(disks)) if is_divided]
-        await restore(file, contents, disks, clock=hosts[0].clock, shares=shares)
-        for name, disk in zip(NAMES, disks, strict=True):
+        await restore(file, check_backup(file), disks, clock=host.clock, shares=shares)
+        servers = [
             await stack.enter_async_context(_create_server(world, network, name, disk))
+            for name, disk in zip(NAMES, disks, strict=True)
+        ]
         operator = Operator(port=SimAdminPort(network, "operator"))
         await initialise(operator, [client_address(name) for name in NAMES], CLUSTER)
-        await _audit(world, workload, network)
+        yield network, servers
 
 
 async def _back_up(world: World, hosts: Sequence[Host], file: Path) -> None:
@@ -122,14 +184,14 @@ async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
             for disk in disks.values():
                 await disk.close()
 
-    _run_in_real_time(work())
+    _run_in_real_time(work(), "salvage")
 
 
 def _latest_class(world: World, listed: ListedGroup) -> Callable[[], StateMachine]:
     return world.groups[listed.id].machines.latest
 
 
-def _run_in_real_time(work: Coroutine[Any, Any, None]) -> None:
+def _run_in_real_time(work: Coroutine[Any, Any, None], oracle: str) -> None:
     """Run a coroutine that needs real files and threads, while virtual time stands still."""
     problems: list[BaseException] = []
 
@@ -144,7 +206,7 @@ def _run_in_real_time(work: Coroutine[Any, Any, None]) -> None:
         thread.start()
         thread.join()
     if problems:
-        raise Violation("salvage", f"{type(problems[0]).__name__}: {problems[0]}") from problems[0]
+        raise Violation(oracle, f"{type(problems[0]).__name__}: {problems[0]}") from problems[0]
 
 
 def _create_server(world: World, network: SimNetwork, name: str, disk: SimDisk) -> SimServer:

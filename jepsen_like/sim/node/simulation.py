@@ -22,12 +22,13 @@ from jepsen_like.sim.node.clients.callers import (
     run_client_process,
     run_on_hosts,
 )
+from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.clients.workloads import Workloads
 from jepsen_like.sim.node.disks.images import content_of, synced_content
 from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.recovery import recover
-from jepsen_like.sim.node.restored_cluster import check_new_cluster
+from jepsen_like.sim.node.restored_cluster import backup_from_archive, check_new_cluster, check_restored_split
 from jepsen_like.sim.node.roles import READER, probe_roles
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
@@ -84,7 +85,7 @@ class Simulation:
     ) -> None:
         self.plan = plan
         self._own_workload = workload is None
-        self.workload = workload or Workloads(plan)
+        self.workload = workload or (JournalWriters if plan.has_journals else Workloads)(plan)
         self._new_cluster = next((fault for fault in plan.faults if isinstance(fault, NewCluster)), None)
         self.loop = SimLoop(Random(f"{plan.seed}/node/order"))
         self.world = World(plan, (self.workload.machine, *self.workload.later), self.loop, watch)
@@ -195,6 +196,18 @@ class Simulation:
         if self._new_cluster is not None and self._own_workload:
             await check_new_cluster(world, self.workload, self._new_cluster)
         self.workload.check_run(world)
+        if isinstance(self.workload, JournalWriters):
+            await self._check_restored_splits(self.workload)
+
+    async def _check_restored_splits(self, workload: JournalWriters) -> None:
+        world, archivers = self.world, self.nemesis.archivers
+        for file, began in self.nemesis.backups.taken.items():
+            await check_restored_split(world, workload, file, began)
+            world.effects.count("split-restored-from-backup")
+        for moment in self.nemesis.splits.restore_points:
+            if archivers is not None and (written := backup_from_archive(world, archivers.record, moment)):
+                await check_restored_split(world, workload, written, moment)
+                world.effects.count("split-restored-from-archive")
 
     async def _run_client(
         self, name: str, client: Callable[[Caller, float], Awaitable[None]], until: float

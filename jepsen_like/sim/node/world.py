@@ -244,6 +244,8 @@ class ClientTraffic:
         self._results: dict[tuple[GroupId, int, int], Result] = {}
         self._seen_commands: set[tuple[int, int]] = set()
         """The (session, sequence) pairs of all commands that have reached any node."""
+        self._first_groups: dict[tuple[int, int, bytes], GroupId] = {}
+        """The group to which each command was first sent, by session, sequence number and body."""
         self._last_nodes: dict[int, str] = {}
         """The node that each session last sent a command to."""
 
@@ -259,6 +261,12 @@ class ClientTraffic:
                 self._command(target, command)
                 if command.client_id:
                     self._calls[origin, request.group, number] = command.client_id, command.sequence
+                    self._count_retry_in_child(request.group, command)
+
+    def _count_retry_in_child(self, id: GroupId, command: Command) -> None:
+        first = self._first_groups.setdefault((command.client_id, command.sequence, command.body), id)
+        if (group := self._context.groups.get(id)) and group.parent and group.parent.id == first:
+            self._count("event/retry-in-child")
 
     def node_frame(self, origin: str, client: str, frame: bytes) -> None:
         """Check the results in a node's frame that has reached a client.

@@ -7,7 +7,7 @@ ISSTA 2012).
 - `settings`: timeouts, limits, network, snapshots and workload.
 - `single_faults`, `failpoints`, `random_choices`: individual faults.
 - `sequences`, `scenarios`: series of related faults.
-- `optional_features`, `archives`, `placement`, `maintenance`: features that only higher seed ranges have.
+- `optional_features`, `archives`, `placement`, `maintenance`, `splits`: features that only higher seed ranges have.
 """
 
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
@@ -17,6 +17,7 @@ from jepsen_like.sim.swarm.optional_features import (
     FIRST_MAINTENANCE_SEED,
     FIRST_PLACEMENT_SEED,
     FIRST_RESET_SEED,
+    SPLIT_SEEDS,
     has_maintenance,
     has_placement,
     seeds_with,
@@ -34,6 +35,7 @@ __all__ = [
     "FIRST_RESET_SEED",
     "LATER_KINDS",
     "SPAN",
+    "SPLIT_SEEDS",
     "base_kind",
     "draw",
     "draw_fault",

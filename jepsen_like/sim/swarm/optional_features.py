@@ -31,6 +31,8 @@ FIRST_GROUPS_SEED = 20_000_000
 FIRST_PLACEMENT_SEED = 40_000_000
 FIRST_MAINTENANCE_SEED = 70_000_000
 FIRST_RESET_SEED = 80_000_000
+SPLIT_SEEDS = range(90_000_000, 100_000_000)
+"""The seeds whose node-tier plans split a state machine, instead of having the features of lower seeds."""
 MAX_GROUPS = 5
 """The maximum number of simultaneous groups, including group 0."""
 _GROUP_MACHINES: tuple[MachineName, ...] = (*("key-value",) * 6, "sql", "topics")
@@ -43,7 +45,7 @@ def has_placement(seed: int) -> bool:
 
 def has_maintenance(seed: int) -> bool:
     """Return whether the node-tier plan of a seed has a `Maintenance`. The seeds of scripted moves have none."""
-    return seed >= FIRST_MAINTENANCE_SEED and seed % 4 >= 2 and seed % 100 >= 16
+    return seed >= FIRST_MAINTENANCE_SEED and seed % 4 >= 2 and seed % 100 >= 16 and seed not in SPLIT_SEEDS
 
 
 def machine(seed: int) -> MachineName:
@@ -107,9 +109,12 @@ def _time(random: Random, span: Micros) -> Micros:
 
 def seeds_with(name: MachineName, first: int) -> Iterator[int]:
     """Yield the seeds from `first` on whose runs use the named state machine."""
+    if name == "journals":
+        yield from SPLIT_SEEDS[first % len(SPLIT_SEEDS) :]
+        return
     seed = first if name == "key-value" else max(first, FIRST_LATER_SEED)
     while True:
-        if machine(seed) == name:
+        if seed not in SPLIT_SEEDS and machine(seed) == name:
             yield seed
         seed += 1
 

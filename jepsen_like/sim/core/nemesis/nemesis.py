@@ -135,6 +135,8 @@ class Nemesis:
                 | faults.SteerMoves()
                 | faults.SetReplicas()
                 | faults.MoveScenario()
+                | faults.SplitMachine()
+                | faults.AtSplitStep()
                 | faults.Maintenance()
             ):
                 raise Skipped("it needs whole nodes: run it on the node tier")

@@ -61,6 +61,12 @@ def check_archive(world: World, record: ArchiveRecord) -> None:
     checker.compare_states()
 
 
+def open_final_archive(world: World, record: ArchiveRecord) -> Archive:
+    """Return a reader of the archive as `Archivers.finish` has left it."""
+    assert record.pruned is not None, "`Archivers.finish` must run first"
+    return _Checker(world, record)._open(record.pruned)
+
+
 class _Checker:
     """The checks of all archive copies of one run.
 

@@ -7,5 +7,6 @@
 - `sql_bursts`, `sql_replay`: SQL writers that build on queued commits, and the oracle for their results.
 - `sql_driver`: runs the DB-API driver deterministically.
 - `producers`, `transactional_producers`: topic producers and consumers.
+- `journal_writers`, `journal_subscribers`, `journal_history`: the clients of a state machine that is split.
 - `linked_table`: a table that links copy to a topic and a second table.
 """

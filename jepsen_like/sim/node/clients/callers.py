@@ -4,7 +4,7 @@ A `ClientWorkload` decides which calls to make. It is either the built-in `Workl
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from random import Random
 from typing import ParamSpec, Protocol, TypeVar
 
@@ -89,6 +89,11 @@ class Caller:
         return loop.time() >= until or (ended is not None and loop.micros >= ended + CALLS_AFTER_END)
 
     @property
+    def probed_host(self) -> Host | None:
+        """The only host that this caller uses, if the caller is a probe of the recovery phase."""
+        return next((host for host in self.world.hosts if self.name == f"probe-{host.name}"), None)
+
+    @property
     def nanos(self) -> int:
         """Virtual nanoseconds since the start of the run, for timestamps in histories."""
         return self.world.loop.micros * 1_000
@@ -102,16 +107,29 @@ class Caller:
             CallUnknown: the call may or may not have taken effect.
             Violation: the client library did not return within `OUTCOME_GRACE` of its deadline.
         """
-        world, flight = self.world, self.world.trace.serial()
-        name = method.name if self.group.listed is None else f"{self.group.listed.name}.{method.name}"
-        self._trace("invoke", f"{name}{_arguments(args)}", flight)
         client = self.client
         if self._by_key is not None and isinstance(method.shard_by, str):
             client = self._by_key
-            world.trace.count("event/routed-by-key")
+            self.world.trace.count("event/routed-by-key")
+        return await self._record(
+            method.name, args, lambda: client.at(self.level).call(method, *args, **kwargs)
+        )
+
+    async def call_all_shards(
+        self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> list[R]:
+        """Call a method in every shard, and return the results. Records and raises like `call`."""
+        return await self._record(
+            method.name, args, lambda: self.client.call_all_shards(method, *args, **kwargs)
+        )
+
+    async def _record(self, method: str, args: tuple[object, ...], call: Callable[[], Awaitable[R]]) -> R:
+        world, flight = self.world, self.world.trace.serial()
+        name = method if self.group.listed is None else f"{self.group.listed.name}.{method}"
+        self._trace("invoke", f"{name}{_arguments(args)}", flight)
         try:
             async with asyncio.timeout(self.deadline + OUTCOME_GRACE):
-                value = await client.at(self.level).call(method, *args, **kwargs)
+                value = await call()
         except TimeoutError:
             waited = self.deadline + OUTCOME_GRACE
             raise Violation("client", f"{self.name}: {name} has no outcome after {waited} s") from None

@@ -85,7 +85,7 @@ class Workloads:
 
     def _served_groups(self, caller: Caller) -> Iterator[SimGroup]:
         """Yield the groups that the caller's node must serve. A learner awaiting promotion has only group 0."""
-        host = next((host for host in caller.world.hosts if caller.name == f"probe-{host.name}"), None)
+        host = caller.probed_host
         for group in caller.world.live_groups:
             if host is None or not group.id or host.id in group.membership.ids:
                 yield group

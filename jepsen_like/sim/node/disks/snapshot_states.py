@@ -14,6 +14,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 
 EncodedState: TypeAlias = tuple[bytes, bytes]
@@ -85,10 +86,13 @@ class SnapshotStates:
             raise Violation(
                 "G16", f"it begins with another state than its parent's log gives at {applier.applied}"
             )
+        if any(applier.timers.in_order()):
+            self._context.trace.count("event/timer-inherited")
         seal = None if group.split is None else group.split.seal_of(group.id)
         try:
             for entry in group.committed_log():
-                applier.apply(entry)
+                if SEALED in applier.apply(entry):
+                    self._context.trace.count("event/command-after-seal")
                 if seal is not None:
                     check_stays_sealed(applier, seal)
                 if (group.id, entry.index, applier.origin) in self._hashes:

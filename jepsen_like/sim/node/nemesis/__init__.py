@@ -5,6 +5,7 @@
 - `operator_actions`: membership changes, transfers, backups and group changes.
 - `placement_actions`: drains, pauses and changes of the number of replicas.
 - `move_scenarios`: scripted faults that depend on the progress of a move.
+- `split_actions`: splits, and the faults that wait for their steps.
 - `maintenance`, `maintenance_checks`: an operator who trusts the nodes' signals, and the checks of the outcome.
 - `active_faults`: ends faults that have a duration.
 """

@@ -21,6 +21,7 @@ from jepsen_like.sim.node.nemesis.maintenance import TrustingOperator
 from jepsen_like.sim.node.nemesis.move_scenarios import Scenario
 from jepsen_like.sim.node.nemesis.operator_actions import Backups, GroupChanges, OperatorRequests
 from jepsen_like.sim.node.nemesis.placement_actions import PlacementOperator
+from jepsen_like.sim.node.nemesis.split_actions import SplitOperator
 from jepsen_like.sim.node.world import World
 
 
@@ -40,10 +41,11 @@ class Nemesis:
         self._hosts = HostFaults(world, self.active_faults)
         self._links = LinkFaults(world, self.active_faults)
         self._operator = OperatorRequests(world)
-        self._backups = Backups(world)
+        self.backups = Backups(world)
         self._groups = GroupChanges(world)
         self._placement = PlacementOperator(world, self.active_faults)
         self._maintenance = TrustingOperator(world, self.active_faults)
+        self.splits = SplitOperator(world, self.inject)
         links, archive = world.plan.links, world.plan.archive
         self.linked_table = None if links is None else LinkedTable(world, links)
         self.archivers = None if archive is None else Archivers(world, archive, self.active_faults.add)
@@ -68,9 +70,10 @@ class Nemesis:
         """End all active faults, and ignore all later faults."""
         self._stopped = True
         self.active_faults.undo_all()
-        self._backups.cancel()
+        self.backups.cancel()
         self._groups.cancel()
         self._placement.cancel()
+        self.splits.disarm()
         for host in self.world.hosts:
             host.drive.disk.clear_failures()
             host.local_errors.clear()
@@ -113,7 +116,7 @@ class Nemesis:
             case faults.Readdress():
                 return self._hosts.readdress(fault)
             case faults.NewCluster():
-                return self._backups.start(fault)
+                return self.backups.start(fault)
             case faults.AddGroup() | faults.RemoveGroup():
                 return self._groups.request(fault)
             case faults.Drain() | faults.PauseMoves() | faults.SteerMoves() | faults.SetReplicas():
@@ -121,6 +124,10 @@ class Nemesis:
             case faults.MoveScenario():
                 scenario = Scenario(self.world, self._placement, self.active_faults, self._inject_step)
                 return scenario.start(fault, serial)
+            case faults.SplitMachine():
+                return self.splits.request(fault)
+            case faults.AtSplitStep():
+                return self.splits.arm(fault)
             case faults.Maintenance():
                 return self._maintenance.start(fault, serial)
             case faults.ChangeClass():

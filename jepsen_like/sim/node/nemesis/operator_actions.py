@@ -90,6 +90,8 @@ class Backups:
     def __init__(self, world: World) -> None:
         self._world = world
         self._tasks: set[asyncio.Task[None]] = set()
+        self.taken: dict[Path, Micros] = {}
+        """The valid backups, each with the virtual time at which it began."""
 
     def start(self, fault: NewCluster) -> str:
         """Start a background backup if the fault's source is `backup`."""
@@ -110,7 +112,7 @@ class Backups:
             task.cancel()
 
     async def _back_up(self, file: Path, committed: Mapping[GroupId, Index]) -> None:
-        world = self._world
+        world, began = self._world, self._world.loop.micros
         addresses = [host.client_address for host in world.hosts]
         try:
             backup = await back_up(
@@ -121,6 +123,7 @@ class Backups:
             return
         try:
             self._check(file, backup, committed)
+            self.taken[file] = began
         except BackupRefused as refused:
             if not world.uses_next_release:
                 world.fail_run(Violation("backup", str(refused)))

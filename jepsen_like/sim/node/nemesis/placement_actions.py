@@ -84,7 +84,7 @@ class PlacementOperator:
 
     def _next_change(self) -> PlacementChange | None:
         world, listed = self._world, self._world.listed
-        if world.plan.placement is None or listed.cluster is None:
+        if world.plan.placement is None or (listed.cluster is None and not self._replicas):
             return None
         policy, members = listed.policy, world.first.membership.ids
         spare = len(members) - max((placed.replicas for placed in listed.placements.values()), default=1)
@@ -102,7 +102,7 @@ class PlacementOperator:
             )
         for group in listed.groups:
             replicas = self._replicas.get(group.machine_name, 0)
-            differs = group.placement is not None and replicas not in (0, group.placement.replicas)
+            differs = replicas not in (0, group.placement and group.placement.replicas)
             if differs and world.claim_replicas(group.machine_name, replicas):
                 return PlacementChange(machine=group.machine_name, replicas=replicas)
         return self._next_steering() if world.first.membership.versions.level >= STEERS_MOVES else None

@@ -1,0 +1,213 @@
+"""The workload of runs with splits, whose clients know only the state machine and nothing of its groups."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+from jepsen_like.sim.machines.journals import Journals
+from jepsen_like.sim.machines.registry import CLASSES
+from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
+from jepsen_like.sim.node.clients.journal_history import (
+    ALL_SHARDS,
+    JournalHistory,
+    Write,
+    has_key,
+    serving_groups,
+)
+from jepsen_like.sim.node.clients.journal_subscribers import JournalSubscribers
+from jepsen_like.sim.node.world import World
+from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.verdict import Violation
+from raftlog.core.ids import Micros
+from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.state_machine import StateMachine
+
+_MAX_DELAY: Micros = 2_500_000
+_TIMER_PATIENCE: Micros = 20_000_000
+_BURST = 4
+_BURST_POLL: Micros = 20_000
+
+
+class JournalWriters:
+    """The `ClientWorkload` for `Journals`.
+
+    Writers make few calls, except for a burst around each seal. The subscriber also holds all keys, and then only
+    renews its session.
+    """
+
+    later: Sequence[Callable[[], StateMachine]] = ()
+
+    def __init__(self, plan: Plan) -> None:
+        self.machine: Callable[[], StateMachine] = CLASSES[plan.machine][0]
+        self._workload = plan.workload
+        self._keys = [f"k{number}" for number in range(plan.workload.keys)]
+        self._history = JournalHistory()
+        self._subscribers = JournalSubscribers(self._history, self._keys)
+        self._repeatable: list[Write] = []
+        """The writes with an idempotency key that no client is sending."""
+
+    async def run_client(self, caller: Caller, until: float) -> None:
+        world = caller.world
+        if not await world.wait_until(
+            world.plan.span, lambda: any(world.leader(group.id) for group in serving_groups(world))
+        ):
+            return
+        async with asyncio.TaskGroup() as tasks:
+            if int(caller.name[1:]) > self._workload.clients:
+                tasks.create_task(self._hold_keys(caller, until))
+                await self._subscribers.run_client(caller, until)
+            else:
+                tasks.create_task(self._call_around_seals(caller, until, tasks))
+                await call_repeatedly(caller, self._workload.rate, until, self._call_any)
+
+    async def _hold_keys(self, caller: Caller, until: float) -> None:
+        async def hold(key: str) -> None:
+            with suppress(CallFailed, CallUnknown):
+                await caller.call(Journals.hold, key)
+                await asyncio.sleep(until - caller.world.loop.time())
+                if not await caller.call(Journals.is_held, key):
+                    raise Violation("G17", f"{caller.name} has lost {key}, although it renews its session")
+
+        async with asyncio.TaskGroup() as tasks:
+            for key in self._keys:
+                tasks.create_task(hold(key))
+
+    async def _call_around_seals(self, caller: Caller, until: float, tasks: asyncio.TaskGroup) -> None:
+        """Start concurrent calls between each attempt and its seal, which follows within a heartbeat."""
+        world, last = caller.world, 0
+        while not caller.is_over(until):
+            await asyncio.sleep(_BURST_POLL / 1e6)
+            if (
+                world.listed.splits
+                and (attempt := world.listed.splits[-1].attempt)
+                and attempt.number != last
+            ):
+                last = attempt.number
+                for _ in range(_BURST):
+                    tasks.create_task(self._call_any(caller))
+                    await asyncio.sleep(caller.random.random() * world.plan.settings.heartbeat / _BURST / 1e6)
+
+    async def _call_any(self, caller: Caller) -> None:
+        history, random = self._history, caller.random
+        key, now = random.choice(self._keys), caller.world.loop.micros
+        with suppress(CallFailed, CallUnknown):
+            match random.choice(
+                ("append", "append", "read", "read", "all", "timer", "mark", "once", "again")
+            ):
+                case "read":
+                    await self._read_each(caller, random.sample(self._keys, len(self._keys) // 2))
+                case "all":
+                    await self._read_all(caller)
+                case "timer":
+                    delay = random.randrange(_MAX_DELAY)
+                    write = history.new_write(key, due=now + delay)
+                    await _record(write, caller.call(Journals.append_later, key, write.value, delay))
+                case "mark":
+                    await self._send(caller, history.new_write(ALL_SHARDS))
+                case "once":
+                    await self._send_once(caller, history.new_write(random.choice((key, key, ALL_SHARDS))))
+                case "again" if self._repeatable:
+                    caller.world.trace.count("event/idempotency-key-repeated")
+                    await self._send_once(
+                        caller, self._repeatable.pop(random.randrange(len(self._repeatable)))
+                    )
+                case _:
+                    await self._send(caller, history.new_write(key))
+
+    async def _send(self, caller: Caller, write: Write) -> None:
+        async def append() -> None:
+            length = await caller.call(Journals.append, write.key, write.value)
+            self._history.observe(write.key, length, write.value, caller.world.loop.micros)
+
+        await _record(
+            write, caller.call_all_shards(Journals.mark, write.value) if write.key == ALL_SHARDS else append()
+        )
+
+    async def _send_once(self, caller: Caller, write: Write) -> None:
+        """Send a write with an idempotency key, and let any client repeat it later."""
+        client = caller.client.options(idempotency_key=write.value)
+        try:
+            await self._send(Caller(caller.world, caller.name, client, caller.random, caller.deadline), write)
+        finally:
+            self._repeatable.append(write)
+
+    async def _read(self, caller: Caller, key: str) -> None:
+        known = self._history.lengths[key]
+        values = await caller.call(Journals.read, key)
+        self._history.observe_read(key, values, known, caller.world.loop.micros)
+
+    async def _read_each(self, caller: Caller, keys: Sequence[str]) -> None:
+        errors = await asyncio.gather(*(self._read(caller, key) for key in keys), return_exceptions=True)
+        for error in sorted(
+            filter(None, errors), key=lambda error: isinstance(error, CallFailed | CallUnknown)
+        ):
+            raise error
+
+    async def _read_all(self, caller: Caller) -> None:
+        known = self._history.lengths.copy()
+        journals = await _merged_journals(caller, "G16")
+        for key in self._keys:
+            self._history.observe_read(key, journals.get(key, ()), known[key], caller.world.loop.micros)
+
+    # -- after the faults
+
+    async def try_node(self, caller: Caller, calls: int) -> None:
+        """Write and read the keys that the caller can reach."""
+        keys = self._reachable_keys(caller)
+        for key in caller.random.sample(keys, min(len(keys), 1)):
+            await self._send(caller, self._history.new_write(key))
+        await self._read_each(caller, keys)
+
+    async def audit(self, caller: Caller) -> None:
+        """Wait for the timers of the reachable keys, and read the events if the node has all groups."""
+        world, keys = caller.world, self._reachable_keys(caller)
+        limit = world.loop.micros + _TIMER_PATIENCE
+        while waiting := [write for write in self._history.unseen_timers() if write.key in keys]:
+            if world.loop.micros > limit:
+                raise Violation("G17", f"the timer of {waiting[0]} does not run")
+            await asyncio.sleep(0.3)
+            await self._read(caller, waiting[0].key)
+        host = caller.probed_host
+        if host is None or all(host.id in group.membership.ids for group in world.live_groups):
+            await self._subscribers.audit(caller)
+
+    async def audit_restored(self, caller: Caller, moment: Micros) -> None:
+        """Check that a restored cluster has what clients had seen by `moment`, and accepts a write for each key."""
+
+        async def append(key: str) -> None:
+            if await caller.call(Journals.append, key, "restored") <= len(journals.get(key, ())):
+                raise Violation("G19", f"{key} is read from one group, and written to another")
+
+        journals = await _merged_journals(caller, "G19")
+        self._history.check_contains("G19", journals, moment)
+        async with asyncio.TaskGroup() as tasks:
+            for key in self._keys:
+                tasks.create_task(append(key))
+
+    def check_run(self, world: World) -> None:
+        self._history.check_logs(world)
+
+    def _reachable_keys(self, caller: Caller) -> list[str]:
+        host = caller.probed_host
+        groups = [
+            group for group in serving_groups(caller.world) if host is None or host.id in group.membership.ids
+        ]
+        return [key for key in self._keys if any(has_key(group, key) for group in groups)]
+
+
+async def _record(write: Write, call: Awaitable[object]) -> None:
+    """Await a call, and record its outcome unless an earlier repetition has proved more."""
+    try:
+        await call
+    except CallUnknown:
+        if write.outcome == "failed":
+            write.outcome = "unknown"
+        raise
+    write.outcome = "acknowledged"
+
+
+async def _merged_journals(caller: Caller, oracle: str) -> dict[str, list[str]]:
+    rows = await caller.call(Journals.read_all)
+    if len(dict(rows)) < len(rows):
+        raise Violation(oracle, f"several shards have the same key: {rows}")
+    return dict(rows)
