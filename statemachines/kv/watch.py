@@ -7,7 +7,7 @@ consistent snapshot, then the changes of one command at a time. `watch_since` fo
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from datetime import datetime
 from itertools import groupby
 from typing import TYPE_CHECKING, Self
@@ -170,7 +170,8 @@ async def watch_since(client: Client, prefix: str, since: int | datetime | Chang
 
     Raises:
         NoHistory, NotKept: the changes are not kept, so list the keys again.
-        CallError: the first read has failed. Later, the watch waits for the cluster.
+        CallError: the first read has failed, or a split has spread the prefix over shards. In an outage after the
+            first read, the watch waits for the cluster.
 
     Example:
         listing = await client.call(KeyValue.list_as_of, "user/")
@@ -197,7 +198,15 @@ async def change_pages(
             except CallFailed as error:
                 if type(error) is not CallFailed:  # a rejection, and no outage
                     raise
+                if await spans_shards():
+                    raise
             await asyncio.sleep(_RETRY_SECONDS)
+
+    async def spans_shards() -> bool:
+        """Return whether a split has spread the prefix over shards, which have no common versions."""
+        with suppress(CallFailed):
+            return bool((await read(KeyValue.store_version, prefix))[1].shards)
+        return False
 
     page, position = await read(KeyValue.changes_since, prefix, start, after=after)
     follower = None
@@ -209,16 +218,18 @@ async def change_pages(
                 # Events say when to read again. Changes under other prefixes may have left the history meanwhile.
                 follower = follower or Follower(client, prefix, position)
                 try:
-                    while not (
-                        new := [
-                            each for each in (await follower.next_step()).events if each.version > version
-                        ]
-                    ):
+                    while not (step := await follower.next_step()).position.shards:
+                        if new := [each for each in step.events if each.version > version]:
+                            version = new[0].version - 1
+                            break
                         yield ChangePage((), version, None, False)
-                    version = new[0].version - 1
+                    # After a split, only the versions of the prefix's own shard count.
+                    is_outdated = bool(step.position.shards)
                 except StopAsyncIteration:
                     return
                 except Compacted:
+                    is_outdated = True
+                if is_outdated:
                     await follower.close()
                     follower = None
             page, now = await read_patiently(version, after)

@@ -13,6 +13,7 @@ from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
+from raftlog.core.split import replacing_split
 from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
@@ -25,7 +26,7 @@ from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
 from raftlog.server.front_end.placed_group import PlacedGroup
 from raftlog.server.leadership import leading
-from raftlog.server.services.routing import STILL_STARTING, is_placed, name_of
+from raftlog.server.services.routing import STILL_STARTING, end_of_parent, is_placed, name_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
 
@@ -205,12 +206,24 @@ class OwnNode:
         if (node := self._node()) is None:
             return {}
         return {
-            machine.name: OwnNode(
-                self._context, self._node, self.advertised, machine.group, always_forwards=True
-            )
+            machine.name: self.machine_by_id(machine.group)
             for machine in node.machines.directory.machines
             if node.machines.class_of(machine.group) is not None
         }
+
+    def machine_by_id(self, machine_id: int) -> "OwnNode":
+        """Return the `OwnNode` that has this `machine_id`. The state machine may have been split or removed."""
+        return OwnNode(self._context, self._node, self.advertised, GroupId(machine_id), always_forwards=True)
+
+    def children(self) -> dict[int, Position]:
+        """Return the `machine_id` of each shard into which this state machine or shard was split; usually none.
+
+        The values are the position at which this group's events end, and those of the new shards begin.
+        """
+        if (node := self._node()) is None or (end := end_of_parent(node, self._group)) is None:
+            return {}
+        split = replacing_split(node.machines.listed.splits, self._group)
+        return dict.fromkeys(split.children_of(self._group).values() if split else (), end)
 
     @property
     def machine_id(self) -> GroupId:
@@ -262,6 +275,12 @@ class OwnNode:
             CallFailed: the state machine does not run here, emits no events, or its state cannot be trusted.
         """
         node = self._running(group)
+        if (
+            (own := self._node())
+            and (end := end_of_parent(own, self._group))
+            and own.machines.listed.was_removed(self._group)
+        ):
+            raise Compacted(start, end)
         if self._forwarding(group):
             batch = await self._placed.events(start, wait, kinds)
         elif (

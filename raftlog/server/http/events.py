@@ -12,11 +12,13 @@ from raftlog.client import Compacted, SubscriptionRefused, TooManySubscribers
 from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
+from raftlog.core.split import public_name
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.calls import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Event, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
 from raftlog.machine.serialization import approximate_size
+from raftlog.machine.split_routing import serving_groups
 from raftlog.machine.values.type_tree import is_native
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import INDEX_HEADER
@@ -113,18 +115,32 @@ async def stream_events(
     """
 
     def check_role() -> None:
-        raise_if_denied(request[PERMIT].why_events_denied(machine.name, prefix))
+        raise_if_denied(request[PERMIT].why_events_denied(public_name(machine.name), prefix))
 
     async def next_chunk(seconds: float) -> bytes:
         # A subscription waits for ever for a placed group that has no leader, and sends no keepalives then.
+        limit = asyncio.timeout(seconds if machine.is_placed else None)
+        timer: asyncio.TimerHandle
+
+        def check_replicas() -> None:
+            nonlocal timer
+            if _has_left_node(machine):
+                limit.reschedule(loop.time())
+            else:
+                timer = loop.call_later(ISOLATED_SECONDS, check_replicas)
+
+        timer = loop.call_later(ISOLATED_SECONDS, check_replicas)
         try:
-            async with asyncio.timeout(seconds if machine.is_placed else None):
+            async with limit:
                 return await anext(chunks, b"")
         except TimeoutError:
             raise HttpRefused(
                 503, f"no node with a replica of {machine.name} responds and has a leader"
             ) from None
+        finally:
+            timer.cancel()
 
+    loop = asyncio.get_running_loop()
     async with aclosing(chunks):
         check_role()
         # A new stream often begins with a read of every shard. Hundreds of those at once would stall the node.
@@ -145,13 +161,13 @@ async def stream_events(
             response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back
         await response.prepare(request)
         # On a later error just end the stream: the client reconnects, and then gets the reason.
-        clock = asyncio.get_running_loop().time
+        clock = loop.time
         serving_at = clock()
         with suppress(SubscriptionRefused, HttpRefused, CallFailed, CallFailure, ConnectionResetError):
             while text:
                 check_role()
                 # A node that is cut off misses events. The older route stays open, as in earlier releases.
-                if machine.is_serving() or TYPED_ERRORS not in request:
+                if (machine.is_serving() or TYPED_ERRORS not in request) and not _has_left_node(machine):
                     serving_at = clock()
                 elif clock() - serving_at > ISOLATED_SECONDS:
                     break
@@ -166,6 +182,17 @@ async def stream_events(
                     )
                     break
     return response
+
+
+def _has_left_node(machine: TargetMachine) -> bool:
+    """Return whether a state machine was placed or split after its stream began, and is now partly on other nodes.
+
+    The stream's client reaches only this node. So the stream must end, and the caller resumes with `Last-Event-ID`.
+    """
+    node = machine.dispatcher.node
+    return not machine.is_placed and any(
+        map(node.redirect, serving_groups(node.machines.listed.splits, machine.running.group))
+    )
 
 
 def _no_room(full: TooManySubscribers) -> HttpRefused:

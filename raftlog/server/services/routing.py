@@ -6,7 +6,9 @@ from typing import Any, NamedTuple, TypeAlias
 
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.split import replacing_split
 from raftlog.machine.directory import NoSuchMachine, emits_since, event_name
+from raftlog.machine.event import Position
 from raftlog.machine.method import Method
 from raftlog.machine.ready_made import ORIGINAL, Release, added_in, oldest
 from raftlog.machine.shard_key import NotShardable
@@ -64,6 +66,13 @@ def name_of(node: Node, group: GroupId) -> str:
 def is_placed(node: Node, group: GroupId) -> bool:
     """Return whether a group is on only some nodes, so that its requests may have to be forwarded."""
     return group != META_GROUP and node.machines.listed.placement_of(group) is not None
+
+
+def end_of_parent(node: Node, group: GroupId) -> Position | None:
+    """Return the position at which a group's children continue its events, or None if no children have started."""
+    splits = node.machines.listed.splits
+    seal = split.seal_of(group) if splits and (split := replacing_split(splits, group)) else None
+    return None if seal is None else Position(seal.index + 1)
 
 
 def groups_of_call(

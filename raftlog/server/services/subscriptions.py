@@ -15,14 +15,15 @@ import msgspec
 
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.split import is_layout_name, public_name, replacing_split
+from raftlog.core.split import is_layout_name, public_name
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
+from raftlog.machine.split_routing import serving_groups
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
 from raftlog.server.access import Permit
-from raftlog.server.services.routing import is_placed, name_of
+from raftlog.server.services.routing import end_of_parent, is_placed, name_of
 from raftlog.storage import DiskError
 from raftlog.transport.client.frames import (
     FULL,
@@ -223,7 +224,7 @@ class EventService:
             )
         if not (is_current or node.serves(group) or self._is_listed(group)):
             return _refused(group, _UNKNOWN_MACHINE, elsewhere=True)
-        if (end := _end_of_parent(node, group)) is not None:
+        if (end := end_of_parent(node, group)) is not None:
             if start >= end:
                 return ShardEvents(group, end, refusal=SPLIT)
             if node.machines.listed.was_removed(group):
@@ -376,23 +377,27 @@ class _EventSource:
             return refusal
         if batch is None:
             return None
-        end = _end_of_parent(self._node, self.group)
+        end = end_of_parent(self._node, self.group)
         if isinstance(batch, EventsGone):
             return _gone(self.group, min(batch.first, end or batch.first))
         if end is not None and self.position < end < batch.end:
             batch = msgspec.structs.replace(batch, end=end)
         self.position = batch.end
         rows = self.filter.select(batch.rows)
-        find_withheld = getattr(self._applier.machine, "find_withheld_events", None)  # `WithholdsEvents`
-        if rows and find_withheld and (is_withheld := find_withheld()):
-            rows = [row for row in rows if not is_withheld(row.kind, row.key, row.body)]
+        if rows:
+            rows = _without_withheld(self._applier.machine, rows)
+        if rows and end is not None:  # after a split, only the children learn of erasures
+            for child in filter(
+                self._node.serves, serving_groups(self._node.machines.listed.splits, self.group)
+            ):
+                rows = _without_withheld(self._node.replica(child).applier.machine, rows)
         return ShardEvents(self.group, batch.end, rows)
 
     def ending(self) -> ShardEvents | None:
         """Return the last refusal if children have replaced the group and all its events were read, or None."""
         if (seal := self._applier.seal) is None or self.position.index <= seal.at.index:
             return None
-        if (end := _end_of_parent(self._node, self.group)) is None:
+        if (end := end_of_parent(self._node, self.group)) is None:
             # Group 0 outlives its children, and the record of its split.
             if self.group == META_GROUP and is_layout_name(name_of(self._node, META_GROUP)):
                 return self._refuse("the state machine was removed from the cluster", elsewhere=False)
@@ -699,11 +704,11 @@ def _gone(group: GroupId, first: Position) -> ShardEvents:
     return ShardEvents(group, first, refusal=f"events before {first} are gone here", gone=True)
 
 
-def _end_of_parent(node: Node, group: GroupId) -> Position | None:
-    """Return the position at which a group's children continue its events, or None if no children have started."""
-    splits = node.machines.listed.splits
-    seal = split.seal_of(group) if splits and (split := replacing_split(splits, group)) else None
-    return None if seal is None else Position(seal.index + 1)
+def _without_withheld(machine: object, rows: Sequence[Emitted]) -> Sequence[Emitted]:
+    find_withheld = getattr(machine, "find_withheld_events", None)  # `WithholdsEvents`
+    if find_withheld and (is_withheld := find_withheld()):
+        return [row for row in rows if not is_withheld(row.kind, row.key, row.body)]
+    return rows
 
 
 def _size_of(rows: Sequence[Emitted]) -> int:

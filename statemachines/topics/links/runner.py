@@ -20,7 +20,7 @@ from statemachines.sql.links.tables import LinkError, LinkMoved
 from statemachines.topics.compression import NoCodec
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.link_state import EventsLink, LinkState, LinkStatus, TableLink
-from statemachines.topics.links.event_source import EventSource
+from statemachines.topics.links.event_source import EventSource, shard_after_split
 from statemachines.topics.links.json_schema import BadSchema
 from statemachines.topics.links.table_sink import TableSink
 from statemachines.topics.links.table_source import TableSource
@@ -206,6 +206,9 @@ class LinkRunner:
 
     def _worker(self, state: LinkState) -> Worker[Any, Any]:
         link, machines, report = state.link, self._node.machines(), partial(self._set_status, state.id)
+        # After a split, the link's name stands for other keys than those that the link follows.
+        if isinstance(link, EventsLink) and (shard := shard_after_split(self._node, state)):
+            return EventSource(link, state, self._topics, LinkEnd(shard), report)
         if f"{link.machine}.0" in machines:
             raise LinkBlocked(
                 f"{link.machine} is sharded, and a connector follows one log: create a connector for each shard, "

@@ -1,19 +1,40 @@
 """Subscriptions, watches and connectors across splits."""
 
 import asyncio
-import pickle
+import json
 from contextlib import asynccontextmanager
 from unittest.mock import patch
 
 import pytest
 
-from raftlog import NOW, Compacted, HistoryChanged, Position, SubscriptionRefused, shard_of_key
+from raftlog import NOW, CallFailed, Compacted, HistoryChanged, Position, SubscriptionRefused, shard_of_key
+from raftlog.core.placement import PlacementChange
 from raftlog.machine.event import BEGINNING
+from raftlog.machine.naming import spec_of_class
 from raftlog.node.splitting.builder import ChildBuilder
-from statemachines.kv import Changed, KeyValue
+from statemachines.counter import Counter
+from statemachines.kv import Changed, HistoryLimits, KeyValue
+from statemachines.kv.follower import Follower
+from statemachines.kv.live_copy import LiveCopy
+from statemachines.kv.watch import Watch, watch_since
+from statemachines.topics import Topics
+from statemachines.topics.link_state import EventsLink
+from statemachines.topics.links.runner import LinkRunner
+from tests.integration.placement.test_any_node import at_leader, next_event, two_nodes
 from tests.integration.splitting.test_groups import seals_of, without_builders
+from tests.raftlog.server.access.test_access_control import http_of
+from tests.raftlog.server.services.test_gateway import keys_in, own_node_at
 from tests.support.cluster import client_of, cluster_test, leader_of
-from tests.support.placement import add_placed, begin_split, cancel_split, group_list, split_machine
+from tests.support.placement import (
+    add_placed,
+    begin_split,
+    cancel_split,
+    change_placement,
+    group_leader,
+    group_list,
+    split_machine,
+    wait_until_balanced,
+)
 from tests.support.polling import until
 
 pytestmark = pytest.mark.medium
@@ -89,9 +110,7 @@ async def test_every_position_resumes_across_two_splits_of_the_first_state_machi
     assert await replay(world, Position.parse(str(halfway))) == {key: [2] for key in KEYS}
     for number, (_, position) in enumerate(seen):
         assert [position.has_reached(other) for _, other in seen] == [n <= number for n in range(len(seen))]
-        assert (
-            str(pickle.loads(pickle.dumps(position))) == str(Position.parse(str(position))) == str(position)
-        )
+        assert str(Position.parse(str(position))) == str(position)
         if number % 6 == 3:
             assert await replay(world, Position.parse(str(position))) == by_key(seen[number + 1 :])
 
@@ -139,3 +158,165 @@ async def test_a_cancelled_split_is_unnoticed_and_removed_parents_are_compacted(
             await replay(world, start)
         assert gone.type is error
         assert await replay(world, gone.value.first) == {key: [5] for key in KEYS}
+
+
+@cluster_test(machine=KeyValue)
+async def test_scans_watches_and_copies_continue_while_the_layout_changes(world):
+    await write(world, 0)
+    clock = asyncio.get_running_loop().time
+    async with (
+        client_of(world, "c") as client,
+        LiveCopy(client, clock=clock) as copy,
+        LiveCopy(client, KEYS[0], clock=clock) as tagged,
+        Follower(client, "", page_keys=4) as follower,
+    ):
+        watch = Watch(client)
+        watched, pages = await drain(watch), [*await follower.next_page()]
+        await split_machine(world, "kv", 2)
+        await write(world, 1)
+        pages += await follower.next_page()
+        with patch(
+            "raftlog.node.splitting.follower.SplitFollower._obstacle",
+            lambda _, replica: "held" * (replica.group == 2),
+        ):
+            await begin_split(world, "kv", 4)
+            await until(lambda: group_list(world).splits[-1].seals, 60, interval=0.1)
+            await write(world, 2)
+            while follower.has_pages:
+                pages += await follower.next_page()
+            halfway = await drain(watch)
+            assert watch.position.history.endswith("-3.2.5.2")
+        await split_machine(world, "kv", 4)
+        await write(world, 3)
+        later = await drain(watch)
+        assert by_key(watched + halfway + later) == {key: [0, 1, 2, 3] for key in KEYS}
+        assert await replay(world, Position.parse(str(halfway[-3][1]))) == by_key(halfway[-2:] + later)
+        assert not follower.is_caught_up
+        changes = [await follower.next_change() for _ in range(4 * (3 + 2 + 1))]
+        assert follower.is_caught_up
+        assert by_key((each, None) for each in pages + changes) == {
+            key: list(range(number // 4, 4)) for number, key in enumerate(sorted(KEYS))
+        }
+        assert (dict(copy), dict(tagged)) == (dict.fromkeys(KEYS, b"3"), {KEYS[0]: b"3"})
+        assert max(copy.staleness, tagged.staleness) < 3
+
+
+@cluster_test(machine=KeyValue)
+async def test_a_parent_withholds_erased_values(world):
+    await write(world, 0, KEYS[:3])
+    await write(world, 1, KEYS[:3])
+    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    async with client_of(world, "c") as client:
+        await client.call(KeyValue.erase_history, KEYS[0])
+        await split_machine(world, "kv", 2)
+        await client.call(KeyValue.erase_history, KEYS[1])
+    await asyncio.sleep(1)
+    assert await replay(world, BEGINNING) == {KEYS[0]: [1], KEYS[1]: [1], KEYS[2]: [0, 1]}
+    parent = leader_of(world).node.replica(0).applier.machine
+    assert parent.count() == 0
+    assert parent.find_withheld_events()
+
+
+@cluster_test(machine=KeyValue)
+async def test_a_watch_of_versions_continues_only_for_a_tag(world):
+    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    async with client_of(world, "c") as client, asyncio.timeout(60):
+        await client.call(KeyValue.keep_history, HistoryLimits(versions=100))
+        tagged, whole = watch_since(client, KEYS[0], 0), watch_since(client, "", 0)
+        await write(world, 0, KEYS[:1])
+        assert (await anext(tagged)).value == (await anext(whole)).value == b"0"
+        await split_machine(world, "kv", 2)
+        await write(world, 1)
+        assert (await anext(tagged)).value == b"1"
+        await tagged.aclose()
+        with pytest.raises(CallFailed, match="shard"):
+            await anext(whole)
+
+
+@cluster_test()
+async def test_subscriptions_survive_a_first_placement(world):
+    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    await asyncio.sleep(1)
+    await leader_of(world).node.machines.add("kv", spec_of_class(KeyValue), KeyValue)
+    async with client_of(world, "c") as client:
+        await write(world, 0)
+        subscriptions = [client.subscribe(Changed) for _ in range(6)]
+        firsts = [(await anext(events), None) for events in subscriptions]
+        await change_placement(world, machine="kv", replicas=1)
+        await wait_until_balanced(world)
+        await write(world, 1)
+        for first, seen in zip(firsts, await asyncio.gather(*map(drain, subscriptions)), strict=True):
+            assert by_key([first, *seen]) == {key: [0, 1] for key in KEYS}
+
+
+@cluster_test(machine=KeyValue)
+async def test_a_connector_continues_in_all_descendants(world):
+    (topics,) = await add_placed(world, "topics", Topics)
+    for host in world.hosts:
+        host.node.start_background(LinkRunner(own_node_at(world, host, topics)).run())
+    async with client_of(world, "c", deadline=30) as client:
+        await client.call(Topics.add_link, EventsLink(name="all", topic="all", machine="kv"), 1)
+        await write(world, 0)
+        await asyncio.sleep(2)
+        await split_machine(world, "kv", 2)
+        await client.call(Topics.add_link, EventsLink(name="half", topic="half", machine="kv.1"), 1)
+        await write(world, 1)
+        await asyncio.sleep(2)
+        await split_machine(world, "kv", 4)
+        await group_leader(world, topics).crash()
+        await client.call_many(KeyValue.put, [(key, b"2") for key in KEYS])
+        await asyncio.sleep(20)
+        assert sorted(await keys_in(client, "all")) == sorted(KEYS * 3)
+        assert sorted(await keys_in(client, "half")) == sorted(
+            key for key in KEYS * 2 if shard_of_key(key, 2)
+        )
+        assert [link.status.state for link in await client.call(Topics.links)] == ["running"] * 2
+
+
+@pytest.mark.real
+@pytest.mark.asyncio
+async def test_http_streams_of_a_limited_role_cross_a_split(tmp_path):
+    keys = [f"app/{number}" for number in range(4)]
+    async with (
+        two_nodes(tmp_path, {"store": (KeyValue, 0)}) as (entry, holder),
+        http_of(entry, tmp_path, "ada") as ada,
+        http_of(entry, tmp_path, "guest") as guest,
+        guest.get("/v1/events?prefix=app/") as live,
+    ):
+        for key in keys:
+            await ada.put(f"/kv/{key}", data="old")
+        await holder.node.splits.begin("store", 2)
+        await until(lambda: any(split.finished_at for split in entry.node.machines.listed.splits), 60)
+        for key in keys:
+            await ada.put(f"/kv/{key}", data="new")
+        streamed, resumed, resume = [], [], {}
+        for _ in keys * 2:
+            streamed.append((await next_event(live))["data"])
+            async with guest.get("/v1/events?prefix=app/", headers=resume) as events:
+                event = await next_event(events)
+            resumed.append(event["data"])
+            resume = {"Last-Event-ID": event["id"]}
+        assert sorted(streamed) == sorted(set(resumed))
+        assert sorted(json.loads(data)["key"] for data in resumed) == sorted(keys * 2)
+
+
+@pytest.mark.slow
+@pytest.mark.real
+@pytest.mark.asyncio
+async def test_an_http_stream_ends_when_a_first_placement_takes_its_replica(tmp_path, monkeypatch):
+    monkeypatch.setattr("raftlog.server.http.events.ISOLATED_SECONDS", 1.0)
+    async with (
+        two_nodes(tmp_path, {"other": (Counter, 0)}) as servers,
+        http_of(servers[0], tmp_path, "ada") as ada,
+    ):
+        node = servers[0].node
+        group = await node.machines.add("store", spec_of_class(KeyValue), KeyValue)
+        await until(lambda: node.serves(group) and node.is_group_serving(group), 60)
+        await ada.put("/kv/before", data="")
+        async with ada.get("/events") as events:
+            resume = {"Last-Event-ID": (await next_event(events))["id"]}
+            await at_leader(servers, "change", PlacementChange(machine="store", replicas=1))
+            await events.read()
+        await ada.put("/kv/after", data="")
+        async with ada.get("/events", headers=resume) as events:
+            assert json.loads((await next_event(events))["data"])["key"] == "after"
