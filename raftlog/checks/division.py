@@ -185,17 +185,20 @@ class _DryRun:
         for body in recent:
             try:
                 call = call_in(self._class, body)
+            except MalformedCall:
+                continue
+            try:
                 shard = shard_of(call, body, self._shards)
             except MalformedCall:
                 continue
             except NotShardable as error:
                 self._warnings[call.where] = f"a recent call of {call.where} would be rejected: {error}"
                 continue
-            if shard in self._children:
+            if shard is not None and shard in self._children:
                 routed.append((shard, body))
             elif shard is None and not fits_any_shard(call, body):
                 self._warnings[call.where] = (
-                    f"a recent call of {call.where} has no shard key: its caller must use call_all_shards, or name a shard"
+                    f"a recent call of {call.where} has no shard key: use call_all_shards, or name a shard"
                 )
         return routed
 

@@ -96,7 +96,7 @@ def test_a_class_is_split_under_faults():
 
 @pytest.mark.medium
 @pytest.mark.parametrize(
-    ("machine", "check", "text"),
+    "machine, check, text",
     [
         (Doubles, "split", "all_visits"),
         (Rejects, "split", "close the shop"),

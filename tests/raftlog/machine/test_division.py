@@ -58,7 +58,7 @@ def test_marks_change_neither_snapshots_nor_upgrades():
 
 @pytest.mark.parametrize("base", [Marked, KeyValue])
 @pytest.mark.parametrize(
-    ("hint", "problem"),
+    "hint, problem",
     [
         (int, "mark 'extra' as"),
         (Annotated[list[str], ByKey], "extra is marked ByKey, but is no dict or set"),
