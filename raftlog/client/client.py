@@ -9,6 +9,7 @@ import inspect
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -27,10 +28,12 @@ from raftlog.client.subscription import E, Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.split import public_name
 from raftlog.machine.calls import call_error
-from raftlog.machine.directory import ServedMachine, StableName
+from raftlog.machine.directory import ServedMachine, ShardedMachine, StableName
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
+from raftlog.machine.method import Call
 from raftlog.machine.result import Result
 from raftlog.machine.sessions import LONGEST_TTL, SHORTEST_TTL
+from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport.address import check_ports
 from raftlog.transport.client.consistency import Level
@@ -402,6 +405,22 @@ class Client(Calls):
         elif os.environ.get(CA_VARIABLE) and not isinstance(self._target, Path):  # a local cluster has no TLS
             return OptionalTlsDialer(_new_dialer)
         return _new_dialer(self._tls)
+
+
+def client_of_node(address: str, dialer: Dialer) -> Client:
+    """Return a client that stays at one node, except for the calls that a split passes on to placed groups."""
+    client = Client([address], dialer=dialer, follow=False)
+    client._options = replace(client._options, follow_placed=True)
+    return client
+
+
+def reflected_for(client: Client, method: Call | None = None, body: bytes = b"") -> Index:
+    """Return `Client.reflected` of the group that runs an encoded call, or 0 if no single group does."""
+    try:
+        engine = client._root._running_router().started_engine(client._route_name, method, body)
+    except (ShardedMachine, NotShardable):
+        return 0
+    return 0 if engine is None else engine.reflected
 
 
 def _new_dialer(tls: TlsFiles | None) -> Dialer:

@@ -89,6 +89,8 @@ class EngineOptions:
     """Seconds for which nodes keep an inactive session."""
     follow: bool = True
     """Whether to follow leader hints. If False, the engine connects only to the given addresses."""
+    follow_placed: bool = False
+    """Whether the engines of placed groups follow leader hints even without `follow`."""
     group: GroupId = META_GROUP
     """The Raft group that receives the calls."""
     routing: Routing = Routing.GIVEN

@@ -458,7 +458,8 @@ class Router:
     def placed(self, group: GroupId) -> ServedMachine | None:
         """Return a placed group's entry in the cached directory, if this client may connect to the group's nodes."""
         served = None if self.directory is None else self.directory.of_group(group)
-        return served if served and served.addresses and self._options.follow else None
+        follows = self._options.follow or self._options.follow_placed
+        return served if served and served.addresses and follows else None
 
     def new_engine(
         self,
@@ -478,7 +479,7 @@ class Router:
             limits = replace(
                 limits, ping_after=limits.ping_after / 2, silence_timeout=limits.silence_timeout * 2 / 3
             )
-            options = replace(options, limits=limits)
+            options = replace(options, limits=limits, follow=True)
         return kind(self._addresses, dialer, random, options, on_directory, picker)
 
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:

@@ -672,7 +672,7 @@ class Node:
             return refusal(Kind.FAILED, f"the state machine of group {group} was removed from the cluster")
         if (redirect := self.redirect(group)) is not None:
             return redirect
-        may_appear = expected or listed.find(group) is not None
+        may_appear = expected or group < listed.next_id  # a listed group, or a future child of a split
         return refusal(Kind.FAILED, str(NoSuchGroup(group)), retry_after=self.settings.heartbeat * may_appear)
 
     def redirect(self, group: GroupId) -> Result | None:

@@ -15,6 +15,7 @@ from raftlog import __version__
 from raftlog.admin.redundancy import NoSuchNode, Redundancy
 from raftlog.admin.status import node_values
 from raftlog.client import Client
+from raftlog.client.client import client_of_node
 from raftlog.core.ids import GroupId, NodeId
 from raftlog.machine.protocols import WithholdsEvents
 from raftlog.server.access import AccessRole
@@ -88,7 +89,7 @@ class HttpApp:
 
             async def open_clients() -> dict[bool, Client]:
                 return {
-                    False: await stack.enter_async_context(Client([own], dialer=dialer, follow=False)),
+                    False: await stack.enter_async_context(client_of_node(own, any_node)),
                     True: await stack.enter_async_context(Client([own], dialer=any_node)),
                 }
 

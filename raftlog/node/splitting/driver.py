@@ -122,6 +122,10 @@ class SplitDriver:
         machine = unwrapped_class(machine)
         if reason := why_not_shardable(machine) or why_not_divisible(machine):
             raise MachineNotChanged(reason)
+        if not first.shards and getattr(machine, "tcp_front_end", None):
+            raise MachineNotChanged(
+                f"{name} has a tcp_front_end, which serves no sharded state machine: remove it from the class first"
+            )
         split = Split(
             name=name,
             first_parent=first.group,

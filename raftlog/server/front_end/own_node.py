@@ -13,7 +13,7 @@ from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
-from raftlog.core.split import replacing_split
+from raftlog.core.split import is_layout_name, replacing_split
 from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
@@ -26,7 +26,9 @@ from raftlog.server.address import Address
 from raftlog.server.context import ServerContext
 from raftlog.server.front_end.placed_group import PlacedGroup
 from raftlog.server.leadership import leading
-from raftlog.server.services.routing import STILL_STARTING, end_of_parent, is_placed, name_of
+from raftlog.server.services.dispatcher import Request
+from raftlog.server.services.failures import CALL_FAILURES
+from raftlog.server.services.routing import STILL_STARTING, RunningMachine, end_of_parent, is_placed, name_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
 
@@ -208,7 +210,7 @@ class OwnNode:
         return {
             machine.name: self.machine_by_id(machine.group)
             for machine in node.machines.directory.machines
-            if node.machines.class_of(machine.group) is not None
+            if node.machines.class_of(machine.group) is not None and not is_layout_name(machine.name)
         }
 
     def machine_by_id(self, machine_id: int) -> "OwnNode":
@@ -384,6 +386,8 @@ class OwnNode:
             return _raise(
                 error if isinstance(error, CallForbidden) else CallFailed(error.method, error.refusal)
             )
+        if node.machines.listed.splits and (request := self._request_of_parent(node, method, body)):
+            return _decode_answer(method, self._placed.run_in_order(partial(self._follow_split, request)))
         if is_query(method):
             if local and node.applied(self._group) >= dispatcher.front_end_writes.get(self._group, 0):
                 return _decode_answer(method, node.query(self._group, MACHINE, body))
@@ -392,6 +396,21 @@ class OwnNode:
         if local and not self._placed.pending_commands:
             return self._finish_write(method, node, dispatcher.submit(self._group, command))
         return _decode_answer(method, self._placed.submit(command, self._record_write))
+
+    def _request_of_parent(self, node: Node, method: Method[..., P, R], body: bytes) -> Request | None:
+        """Return an authorized call as a request for the dispatcher, if this group is the parent in a split."""
+        is_parent = any(self._group in split.parents for split in node.machines.listed.splits)
+        if not is_parent or (kind := self.machine_class) is None:
+            return None
+        machine = RunningMachine(self._group, self.machine_name, kind)
+        level = Level.LINEARIZABLE if is_query(method) else None
+        return Request(machine=machine, body=body, level=level, permit=None, version=version_of(method))
+
+    async def _follow_split(self, request: Request) -> Result:
+        try:
+            return (await self._context.dispatcher.run(request)).result
+        except CALL_FAILURES as error:
+            return refusal(Kind.FAILED, str(error))
 
     async def _finish_write(self, method: Method[..., P, R], node: Node, pending: Awaitable[Result]) -> R:
         result = await pending

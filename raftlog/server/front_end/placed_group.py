@@ -1,7 +1,7 @@
 """`PlacedGroup`, through which an `OwnNode` reaches a state machine whose replicas may be on other nodes."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 import msgspec
@@ -40,19 +40,26 @@ class PlacedGroup:
 
         `on_applied` gets an index that covers the command, before the caller gets the result.
         """
+
+        async def forward() -> Result:
+            result, index = await self._gateway().run(self._group, command)
+            on_applied(index)
+            return result
+
+        return self.run_in_order(forward)
+
+    def run_in_order(self, call: Callable[[], Awaitable[Result]]) -> "asyncio.Future[Result]":
+        """Run a call in the background, once the earlier calls have their results."""
         self.pending_commands += 1
-        return future_of_callback(
-            lambda done: self._gateway().start(partial(self._run_in_order, command, on_applied, done))
-        )
+        return future_of_callback(lambda done: self._gateway().start(partial(self._run_in_order, call, done)))
 
     async def _run_in_order(
-        self, command: Command, on_applied: Callable[[Index], None], done: Callable[[Result], None]
+        self, call: Callable[[], Awaitable[Result]], done: Callable[[Result], None]
     ) -> None:
         result = _INTERRUPTED
         try:
             async with self._in_order:
-                result, index = await self._gateway().run(self._group, command)
-            on_applied(index)
+                result = await call()
         finally:
             self.pending_commands -= 1
             done(result)

@@ -9,8 +9,8 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.core.entry import HANDLER
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import GroupId
+from raftlog.core.split import public_name
 from raftlog.machine.calls import CallFailed, decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
 from raftlog.machine.idempotency import REJECTED, key_fields
@@ -95,7 +95,7 @@ class HandlerCalls:
 
     def _machine(self, name: str, method: Method[..., ..., Any]) -> RunningMachine:
         node, own_class = self._dispatcher.node, self._handler.machine
-        machine = find_machine(node, name or without_shard(name_of(node, self._group)), match_any, "")
+        machine = find_machine(node, name or public_name(name_of(node, self._group)), match_any, "")
         if not name and not issubclass(machine.kind, Machine):  # simulations run the class in a wrapper
             machine = machine._replace(kind=own_class)
         if not any(vars(base).get(method.name) is method for base in machine.kind.__mro__):

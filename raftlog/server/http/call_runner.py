@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 from aiohttp import web
 
+from raftlog.client.client import reflected_for
 from raftlog.client.methods import run_encoded
 from raftlog.core.ids import GroupId
 from raftlog.machine.calls import CallError, decode_result, is_query
@@ -36,6 +37,7 @@ from raftlog.server.services.failures import (
     classify,
     user_code,
 )
+from raftlog.server.services.routing import stable_name_of
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.units import parse_duration
@@ -250,7 +252,12 @@ async def _run_in_session(
     call: Request,
 ) -> Response:
     """Run a call through the node's own client, which retries in its session until the deadline."""
-    client, level = machine.client.machine(machine.running.name_of(group)), call.level
+    name = stable_name_of(machine.dispatcher.node, group) or machine.name
+    client, level = machine.client.machine(name), call.level
+    reflected = partial(reflected_for, client, method, call.body)
+    if level == Level.OWN_WRITES and machine.is_placed:
+        if (earlier := reflected_for(machine.local_client.machine(name), method, call.body)) > reflected():
+            level = Level.at_least(earlier)
 
     async def run(deadline: float, level: Level | None) -> Result:
         # All requests share the client, so a key includes its caller. The alias is what other entrances call that key.
@@ -261,17 +268,17 @@ async def _run_in_session(
         return await (running if level is None else _while_connected(request, running))
 
     index = (level.bound or 0) if level is not None and level.promise is LevelKind.AT_LEAST else 0
-    if index <= client.reflected:
-        return Response(await run(options.deadline, level), client.reflected)
+    if index <= reflected():
+        return Response(await run(options.deadline, level), reflected())
     # This node may not have reached the index yet, or no node has.
     patience = min(_CATCH_UP_SECONDS, options.deadline / 2)
     if (result := await run(patience, level)).kind is Kind.FAILED:
         # A linearizable read is at least as recent as every index that a response has had.
         result = await run(options.deadline - patience, Level.LINEARIZABLE)
-        if result.kind is Kind.OK and client.reflected < index:
+        if result.kind is Kind.OK and reflected() < index:
             reason = f"the log of {machine.name} has no index {index}: pass one of its {INDEX_HEADER} headers"
             raise CallFailure(FailureKind.INVALID, reason, fields={"path": "level"})
-    return Response(result, client.reflected)
+    return Response(result, reflected())
 
 
 async def _while_connected(request: web.Request, query: Awaitable[Result]) -> Result:

@@ -108,10 +108,10 @@ async def _call_all_shards(
         failures[at].body if at in failures else {"result": result} for at, result in enumerate(results)
     ]
     effects = {at: (str(failure), failure.applied) for at, failure in failures.items()}
-    if not is_query(method) and (unknown := partial_failure(effects, machine.shards)) is not None:
+    if not is_query(method) and (unknown := partial_failure(effects, len(results))) is not None:
         raise HttpRefused(504, str(unknown), fields={"shards": shards}, applied="unknown")
     number, first = next(iter(failures.items()))
-    reason = f"{len(failures)} of {machine.shards} shards have no result; {shard_name(machine.name, number)}: {first}"
+    reason = f"{len(failures)} of {len(results)} shards have no result; {shard_name(machine.name, number)}: {first}"
     raise HttpRefused(first.status, reason, type=first.type, fields={**first.fields, "shards": shards})
 
 

@@ -83,8 +83,10 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
         allowed = (
             machine for machine in running if permit.why_denied_within(AccessRole.READ, machine.name) is None
         )
+        if running[0].is_first and running[0].shards:
+            sharded |= {""}
         document = merged_document(
-            tuple((machine.kind, machine.name if machine.group else "") for machine in allowed), sharded
+            tuple((machine.kind, "" if machine.is_first else machine.name) for machine in allowed), sharded
         )
         return json_response({**document, "paths": _with_required_names(document["paths"], running)})
 

@@ -9,6 +9,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from raftlog.client import Client
+from raftlog.client.client import reflected_for
 from raftlog.core.ids import Index
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.state_machine import StateMachine
@@ -167,6 +168,8 @@ class TargetMachine:
     client: Client
     """A client bound to this state machine, which calls through the local node unless the machine is placed."""
     is_placed: bool
+    local_client: Client
+    """The client that has called the state machine before its first placement, if there was such a time."""
     shard_index: Index = 0
     """The index in the shard of the request's last call; 0 if all shards were asked."""
 
@@ -186,7 +189,7 @@ class TargetMachine:
     @property
     def reflected(self) -> Index:
         """The index that results reflect at most, in the log of the last routed call; 0 if all shards were asked."""
-        return self.shard_index if self.shards else self.client.reflected
+        return self.shard_index if self.shards else reflected_for(self.client) or self.shard_index
 
     def is_serving(self) -> bool:
         """Return whether the local node is in contact with the state machine's leader; always true if it is placed."""
@@ -225,7 +228,9 @@ class HttpMachines:
         """Return this node's instance of the state machine `name`, or None if it does not run here."""
         if (node := self._node()) is None:
             return None
-        groups = [group for group in node.groups() if name_of(node, group) == name]
+        groups = [
+            group for group in node.groups() if name_of(node, group) == name and not node.is_sealed(group)
+        ]
         return node.replica(groups[0]).applier.machine if groups else None
 
     def find(self, request: web.Request, match: Match = match_any, description: str = "") -> TargetMachine:
@@ -243,7 +248,9 @@ class HttpMachines:
         except NoSuchMachine as error:
             raise HttpRefused.of(classify(error)) from None
         placed = is_placed(dispatcher.node, machine.group)
-        return TargetMachine(machine, dispatcher, self._client(placed).machine(machine.name), placed)
+        return TargetMachine(
+            machine, dispatcher, self._client(placed).machine(machine.name), placed, self._client(False)
+        )
 
 
 def machine_named_in(request: web.Request) -> str:

@@ -11,17 +11,22 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import chain
+from operator import itemgetter
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
+from raftlog.core.split import replacing_split
 from raftlog.machine.calls import CallFailed, CallForbidden, CallTooLarge
 from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.seal import SEALED
 from raftlog.machine.sharding import call_in, merge_results
+from raftlog.machine.split_routing import WAS_SPLIT, serving_groups
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
@@ -30,6 +35,7 @@ from raftlog.server.services.failures import CallFailure, FailureKind, user_code
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.routing import (
     RunningMachine,
+    groups_after_split,
     groups_of_all_shards,
     groups_of_call,
     is_placed,
@@ -41,6 +47,9 @@ from raftlog.util.event_loop import future_of_callback
 
 _MAX_JSON_FACTOR = 8
 """How many times larger than its encoded call the JSON of arguments may be. An escaped byte takes six characters."""
+_SEAL_POLL_SECONDS = 0.1
+_MAX_SEAL_POLLS = 600
+"""Limits how long a call waits for a sealed group, if its caller does not give up first."""
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -117,11 +126,11 @@ class Dispatcher:
         self.admit(request)
         is_routed = is_placed(self.node, machine.group)
         groups = groups_of_call(self.node, machine, body, request.level) if is_routed else [machine.group]
-        if len(groups) == 1:
-            return await execute(groups[0], request)
-        responses = await asyncio.gather(*(execute(group, request) for group in groups))
+        responses = await self._run_in_each(groups, request, execute, all_shards=False)
+        if len(responses) == 1:
+            return responses[0][1]
         with user_code(FailureKind.FAULT, "the shards' results cannot be merged"):
-            results = [response.result for response in responses]
+            results = [response.result for _, response in responses]
             return Response(merge_results(call_in(machine.kind, body), body, results))
 
     async def run_in_all_shards(self, request: Request, execute: Executor | None = None) -> list[Response]:
@@ -132,7 +141,30 @@ class Dispatcher:
         """
         self.admit(request)
         groups = groups_of_all_shards(request.machine, request.body, request.level)
-        return await asyncio.gather(*((execute or self.run_once)(group, request) for group in groups))
+        responses = await self._run_in_each(groups, request, execute or self.run_once, all_shards=True)
+        return [response for _, response in responses]
+
+    async def _run_in_each(
+        self, groups: Sequence[GroupId], request: Request, execute: Executor, *, all_shards: bool
+    ) -> list[tuple[GroupId, Response]]:
+        """Run a request in each group, or in its children after a split. Return the responses in group order."""
+        if len(groups) > 1:
+            runs = (self._run_in_each([group], request, execute, all_shards=all_shards) for group in groups)
+            return sorted(chain.from_iterable(await asyncio.gather(*runs)), key=itemgetter(0))
+        (group,), machines = groups, self.node.machines
+        for _ in range(_MAX_SEAL_POLLS):
+            if (splits := machines.listed.splits) and replacing_split(splits, group):
+                children = (
+                    serving_groups(splits, group)
+                    if all_shards
+                    else groups_after_split(splits, group, request.machine, request.body, request.level)
+                )
+                return await self._run_in_each(children, request, execute, all_shards=all_shards)
+            response = await execute(group, request)
+            if response.result.kind is not Kind.FAILED or response.result not in (SEALED, WAS_SPLIT):
+                return [(group, response)]
+            await asyncio.sleep(_SEAL_POLL_SECONDS)
+        return [(group, Response(SEALED))]
 
     async def run_once(self, group: GroupId, request: Request) -> Response:
         """Run an admitted request here or on a holder. A command that may have run is never retried."""
@@ -152,6 +184,8 @@ class Dispatcher:
             command = AuthenticatedCommand.of(command, request.caller, False)
         if gateway is not None:
             response = await gateway.run(group, command)
+        elif node.is_sealed(group):
+            response = Response(SEALED)
         elif (malformed := node.check(group, command)) is not None:
             response = self._local_response(group, Result(Kind.FAILED, malformed.body))
         else:
@@ -162,7 +196,8 @@ class Dispatcher:
 
     def _local_response(self, group: GroupId, result: Result) -> Response:
         is_running = self.node.serves(group)  # the group may have been removed during the call
-        return Response(result, self.node.status_frame(group).reflected if is_running else 0)
+        reflected = self.node.status_frame(group).reflected if is_running else 0
+        return Response(result, self.node.up_to_seal(group, reflected))
 
     # -- admission
 

@@ -6,13 +6,14 @@ from typing import Any, NamedTuple, TypeAlias
 
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.split import replacing_split
-from raftlog.machine.directory import NoSuchMachine, emits_since, event_name
+from raftlog.core.split import Split, replacing_split
+from raftlog.machine.directory import NoSuchMachine, StableName, emits_since, event_name
 from raftlog.machine.event import Position
 from raftlog.machine.method import Method
 from raftlog.machine.ready_made import ORIGINAL, Release, added_in, oldest
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
+from raftlog.machine.split_routing import serving_group, serving_groups
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
@@ -41,19 +42,23 @@ class RunningMachine(NamedTuple):
     by_name_only: bool = False
     shards: int = 0
     """The number of shards, of which `group` is the first. 0 for a single group, which may be one shard."""
+    descends_from_first: bool = False
 
-    def name_of(self, group: GroupId) -> str:
-        """Return the name by which clients address one of the state machine's groups."""
-        return shard_name(self.name, group - self.group) if self.shards else self.name
+    @property
+    def is_first(self) -> bool:
+        """Whether this is the cluster's first state machine, which has group 0 until it is split."""
+        return self.group == META_GROUP or self.descends_from_first
 
 
 def running_machines(node: Node) -> list[RunningMachine]:
-    """Return the state machines that the node can serve, starting with group 0's. A sharded one appears once."""
+    """Return the state machines that the node can serve, the oldest first. A sharded one appears once."""
     machines = node.machines
     return [
-        RunningMachine(machine.group, machine.machine_name, kind, machine.by_name_only, machine.shards)
-        for machine in machines.directory.machines
-        if not machine.shard and (kind := machines.class_of(machine.group)) is not None
+        RunningMachine(
+            machine.group, machine.machine_name, kind, machine.by_name_only, machine.shards, machine.is_first
+        )
+        for machine in machines.directory.by_age
+        if (kind := machines.class_of(machine.group)) is not None
     ]
 
 
@@ -61,6 +66,13 @@ def name_of(node: Node, group: GroupId) -> str:
     """Return the name of a group's state machine, or "" if it has none; only cluster-wide roles apply then."""
     machine = node.machines.directory.of_group(group)
     return "" if machine is None else machine.name
+
+
+def stable_name_of(node: Node, group: GroupId) -> str:
+    """Return the name by which a client reaches a group's keys even after a split, or "" if there is no such group."""
+    if (machine := node.machines.directory.of_group(group)) is None:
+        return ""
+    return StableName.of(machine.name, machine.shard, machine.shards) if machine.shards else machine.name
 
 
 def is_placed(node: Node, group: GroupId) -> bool:
@@ -107,6 +119,23 @@ def groups_of_call(
     return groups_of_all_shards(machine, body, level)
 
 
+def groups_after_split(
+    splits: Sequence[Split], parent: GroupId, machine: RunningMachine, body: bytes, level: Level | None
+) -> Sequence[GroupId]:
+    """Return the groups that run an encoded call in place of a parent. Raises like `groups_of_call`."""
+    call, children = call_in(machine.kind, body), serving_groups(splits, parent)
+    if (child := serving_group(splits, parent, call, body)) is not None:
+        return [child]
+    if call.merge is not None and level is not None:
+        return children
+    if fits_any_shard(call, body):
+        return children[:1]
+    raise NoShardKey(
+        f"this call of {call.where} has no shard key, and its group was split: once the split has finished, name "
+        "one shard, or ask all shards"
+    )
+
+
 def groups_of_all_shards(machine: RunningMachine, body: bytes, level: Level | None) -> Sequence[GroupId]:
     """Return the groups of all shards, for an encoded call that is to run in each. `level` is None for a command.
 
@@ -139,8 +168,9 @@ def find_machine(node: Node, name: str, match: Match, description: str) -> Runni
     if name:
         return _named(node, name)
     running = running_machines(node)
-    listed = [machine for machine in node.machines.directory.machines if not machine.shard]
-    if match(running[0].kind) == ORIGINAL or (len(listed) == 1 and not node.machines.awaited):
+    listed = node.machines.directory.by_age
+    has_first = bool(running) and running[0].is_first
+    if has_first and (match(running[0].kind) == ORIGINAL or (len(listed) == 1 and not node.machines.awaited)):
         return running[0]
     if node.machines.awaited or len(running) < len(listed):
         raise MachineNotReady(
@@ -167,7 +197,7 @@ def preferred_machines(running: Sequence[RunningMachine], match: Match) -> list[
         if not machine.by_name_only and (release := match(machine.kind))
     }
     candidates = oldest(list(releases), releases.__getitem__)
-    return candidates[:1] if candidates and candidates[0].group == META_GROUP else candidates
+    return candidates[:1] if candidates and candidates[0].is_first else candidates
 
 
 def find_by_method(node: Node, name: str, method: str) -> RunningMachine:
@@ -213,4 +243,6 @@ def _named(node: Node, name: str) -> RunningMachine:
         raise MachineNotReady(f"this node does not run the state machine {name}: ask another node")
     if name != without_shard(name):
         return RunningMachine(first.group, first.name, kind, by_name_only=True)
-    return RunningMachine(first.group, first.machine_name, kind, first.by_name_only, first.shards)
+    return RunningMachine(
+        first.group, first.machine_name, kind, first.by_name_only, first.shards, first.is_first
+    )

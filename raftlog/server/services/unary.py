@@ -12,6 +12,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.split import is_layout_name, public_name
 from raftlog.machine.calls import (
     ArgumentsRefused,
     call_error,
@@ -178,6 +179,8 @@ def _machine(node: Node, first: type[Machine] | None, request: pb.CallRequest) -
     if request.machine or not (request.group or is_for_first):
         return find_by_method(node, request.machine, request.method)
     group = GroupId(request.group)
+    if group == META_GROUP and is_layout_name(name := name_of(node, group)):
+        return find_by_method(node, public_name(name), request.method)
     if not (node.serves(group) or is_placed(node, group)):
         raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
     kind = first if group == META_GROUP else node.machines.class_of(group)

@@ -76,9 +76,9 @@ def retention(
             client.call_all_shards(KeyValue.keep_history, None)
         elif switch or changes:
             for shard in client.shards(KeyValue):
-                kept = shard.call(KeyValue.store_usage).history
+                kept = shard.call_all_shards(KeyValue.store_usage)[0].history
                 limits = HistoryLimits() if kept is None else kept.limits
-                shard.call(KeyValue.keep_history, msgspec.structs.replace(limits, **changes))
+                shard.call_all_shards(KeyValue.keep_history, msgspec.structs.replace(limits, **changes))
         _report(raftlog, client, _history_text)
 
 

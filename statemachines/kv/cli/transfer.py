@@ -16,11 +16,13 @@ import msgspec
 
 from raftlog import (
     BlockingClient,
+    CallFailed,
     Client,
     Compacted,
     Ok,
     Portable,
     Position,
+    SubscriptionRefused,
     encode_call,
     has_shard_tag,
     shard_of_key,
@@ -83,13 +85,36 @@ class StoreExport:
     async def read(self, client: Client, report: Callable[[int], None]) -> None:
         """Read one shard after the other. Raises like `Export.read`."""
         shards = [client] if has_shard_tag(self._prefix) else await client.shards(KeyValue)
+        start = self._scratch.seek(0, os.SEEK_END)
+
+        async def is_split() -> bool:
+            return shards[0] is not client and len(
+                await client.call_all_shards(KeyValue.store_version)
+            ) > len(shards)
+
+        try:
+            if not await is_split():
+                await self._read_shards(client, shards, report)
+                if not await is_split():
+                    return
+        except (ExportFailed, SubscriptionRefused):
+            if not await is_split():
+                raise
+        # The events of a named shard end at its split. Those of the whole store continue, so read all shards at once.
+        self._scratch.truncate(start)
+        self._parts, self.unknown_ttls = [], 0
+        await self._read_shards(client, [client], report)
+
+    async def _read_shards(
+        self, client: Client, shards: Sequence[Client], report: Callable[[int], None]
+    ) -> None:
         for shard in shards:
             self._parts.append(part := Export(self._prefix, self._scratch))
             await part.read(shard, lambda _: report(sum(each.keys for each in self._parts)))
             self.unknown_ttls += part.unknown_ttls
         positions = [part.position for part in self._parts]
         self.position = positions[0] if shards[0] is client else Position.of_shards(positions)
-        if self.position.shards:  # the later shards' names may have passed to a new store
+        if shards[0] is not client:  # the later shards' names may have passed to a new store
             _, now = await client.call_with_position(KeyValue.store_version, self._prefix)
             if now.history != self.position.history:
                 raise ExportFailed(_REPLACED)
@@ -242,9 +267,10 @@ class Import:
                     puts.setdefault(shard_of_key(record.key, shards), []).append(
                         Put(record.key, record.value, record.ttl)
                     )
-                for outcome in client.call_many(KeyValue.put_many, [(part,) for part in puts.values()]):
-                    if not isinstance(outcome, Ok):
-                        raise outcome
+                if rejected := _write_parts(client, list(puts.values())):
+                    # A split may have spread a part over several shards. A single key fits every layout.
+                    _write_parts(client, [[put] for put in rejected])
+                    shards = len(client.shards(KeyValue))
             elif (record := batch[0]).ttl is None:  # the largest values fit only into these shorter commands
                 client.call(KeyValue.put, record.key, record.value)
             else:
@@ -304,6 +330,23 @@ WARNINGS = {
     "flags": "keys that lose their Consul flags",
     "key_replaced": "keys with U+FFFD, which the exporting program may have put in the place of other bytes",
 }
+
+
+def _write_parts(client: BlockingClient, parts: Sequence[list[Put]]) -> list[Put]:
+    """Write each part with one command. Return the keys of the parts that may succeed if they are divided."""
+    rejected: list[Put] = []
+    for part, outcome in zip(
+        parts, client.call_many(KeyValue.put_many, [(part,) for part in parts]), strict=True
+    ):
+        if (
+            isinstance(outcome, CallFailed)
+            and len(part) > 1
+            and "in different shards" in outcome.refusal.reason
+        ):
+            rejected += part
+        elif not isinstance(outcome, Ok):
+            raise outcome
+    return rejected
 
 
 def _command_bytes(record: Record) -> int:
