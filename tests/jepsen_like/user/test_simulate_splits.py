@@ -9,7 +9,15 @@ from jepsen_like import SimulationFailed, simulate
 from raftlog import ByKey, Context, Machine, MachineError, MachineRefused, NotDivisible, command, query
 
 USERS = "abcdefgh"
-BRIEF = {"split_to": 2, "seeds": 1, "span": "1s", "faults": (), "slow": None, "another_process": False}
+BRIEF = {
+    "split_to": 2,
+    "seeds": 1,
+    "span": "1s",
+    "nodes": 1,
+    "faults": (),
+    "slow": None,
+    "another_process": False,
+}
 
 
 class Closed(MachineError):
@@ -86,7 +94,8 @@ def test_a_class_is_split_under_faults():
         shards=2,
         split_to=4,
         seeds=1,
-        span="5s",
+        span="3s",
+        rate=5,
         faults=("crash",),
         invariant=adds_up,
         slow=None,
@@ -122,7 +131,9 @@ def test_an_impossible_split_is_rejected_before_the_first_run():
 
 
 @pytest.mark.medium
-@pytest.mark.simulate(machine=Visits, shards=1, seeds=1, invariant=adds_up, slow=None, another_process=False)
+@pytest.mark.simulate(
+    machine=Visits, shards=1, nodes=1, seeds=1, invariant=adds_up, slow=None, another_process=False
+)
 async def test_timers_run_once_across_two_splits(cluster):
     client = cluster.client()
     for shards in (2, 4):
