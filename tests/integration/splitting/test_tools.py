@@ -1,12 +1,17 @@
 """Splits through the admin service, and what operators see of them."""
 
 import asyncio
+import json
+import subprocess
+import sys
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
+from jepsen_like.real.system import HostFailed
+from raftlog import command
 from raftlog.admin.group_view import select_groups
 from raftlog.admin.machines import add_machine, list_machines
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown
@@ -23,14 +28,13 @@ from tests.support.cluster import cluster_test, leader_of
 from tests.support.placement import group_list, hosts_of, members_of
 from tests.support.polling import until
 
-pytestmark = pytest.mark.medium
-
 
 async def operator_of(world):
     await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
     return members_of(world)
 
 
+@pytest.mark.medium
 @cluster_test(machine=Visits, nodes=3)
 async def test_a_split_survives_its_leader_and_leaves_no_warning(world):
     members = await operator_of(world)
@@ -58,6 +62,7 @@ async def test_a_split_survives_its_leader_and_leaves_no_warning(world):
     assert (view.machine, {each.is_first for each in view.further}) == ("Visits", {True})
 
 
+@pytest.mark.medium
 @cluster_test(machine=Visits, nodes=3)
 async def test_a_failed_dry_run_changes_nothing(world):
     members = await operator_of(world)
@@ -67,6 +72,7 @@ async def test_a_failed_dry_run_changes_nothing(world):
     assert not group_list(world).changes
 
 
+@pytest.mark.medium
 @cluster_test(machine=Visits, nodes=3)
 async def test_a_stuck_split_is_a_warning_and_can_be_cancelled(world):
     members = await operator_of(world)
@@ -81,6 +87,7 @@ async def test_a_stuck_split_is_a_warning_and_can_be_cancelled(world):
             await run_split(members, plan)
 
 
+@pytest.mark.medium
 @cluster_test(nodes=3)
 async def test_a_state_machine_on_all_nodes_is_placed(world):
     members = await operator_of(world)
@@ -89,6 +96,7 @@ async def test_a_state_machine_on_all_nodes_is_placed(world):
     await until(lambda: len(hosts_of(world, added.group)) == 1, 120, interval=0.2)
 
 
+@pytest.mark.medium
 @cluster_test(nodes=3)
 async def test_declared_numbers_apply_only_to_a_new_state_machine(world):
     members = await operator_of(world)
@@ -124,3 +132,34 @@ async def test_declared_numbers_apply_only_to_a_new_state_machine(world):
 def test_impossible_declarations_are_rejected(numbers, message):
     with pytest.raises(BadOptions, match=message):
         ServeOptions(data_dir=Path("n1"), machine=Visits, further_machines={"locks": Locks}, **numbers)
+
+
+class DoubledVisits(Visits):
+    name = "Visits"
+
+    @command(shard_by="user")
+    def add(self, user: str) -> int:
+        self.counts[user] = self.counts.get(user, 0) + 2
+        return self.counts[user]
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.raft_cluster(machine=Visits, nodes=1)
+def test_a_real_node_is_split_and_then_rejects_a_class_that_differs(raft_cluster):
+    split = [sys.executable, "-m", "raftlog", "machine", "split", "visits", "--shards=4", "--yes", "--json"]
+    with raft_cluster.client(deadline=60) as client:
+        raft_cluster.split(2)
+        with pytest.raises(ValueError, match="a split multiplies them"):
+            raft_cluster.split(3)
+        result = json.loads(subprocess.check_output([*split, "--node", raft_cluster.addresses[0]]))
+        assert (result["state"], [each["shards"] for each in result["dry_run"]]) == (
+            "finished",
+            [[0, 2], [1, 3]],
+        )
+        assert client.call(Visits.add, "ada") == 1
+        with pytest.raises(HostFailed, match=r"the state machine visits\.0"):
+            raft_cluster.rolling_upgrade(DoubledVisits)
+        assert client.call(Visits.add, "ada") == 2
+    assert raft_cluster.leader() == raft_cluster.leader(key="ada") == "n1"
+    raft_cluster.check()
