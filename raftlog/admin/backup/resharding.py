@@ -180,12 +180,12 @@ def _divide_next(
         )
         with (folder / str(child.group)).open("wb") as stream:
             stream.writelines(child.pieces)
-    digests = tuple(children[group][1] for group in split.children_of(parent).values())
+    metas, digests = zip(*(children[group] for group in split.children_of(parent).values()), strict=True)
     return steps.start_children(
         steps.update(listed, split, attempt=attempt),
         replace(split, attempt=attempt),
-        BuiltChildren(head.at, membership.versions, old.restored_at, digests),
-        sorted(membership.voters),
+        BuiltChildren(metas[0].last, metas[0].membership.membership.versions, old.restored_at, digests),
+        sorted(attempt.membership.voters),
         machine.name,
     )
 

@@ -300,6 +300,7 @@ def _make_nodes(
     summary = (
         f"{verb} {subject} with the state of cluster {header.cluster:016x} of {utc_date(header.taken_at)}"
     )
+    summary += "".join(f"; {split} is split into {count} shards" for split, count in shards.items())
     if share and listed.placements:
         value["share"] = str(share)
         summary += f"; share {share} has {len(stored.groups)} of its {len(contents.groups)} groups"
