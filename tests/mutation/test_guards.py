@@ -14,6 +14,7 @@ CHECKERS = read_table(ROOT / "tests/jepsen_like/check/mutants.toml")
 ARCHIVES = read_table(ROOT / "tests/mutation/archive_mutants.toml")
 PLACEMENT = read_table(ROOT / "tests/mutation/placement_mutants.toml")
 MAINTENANCE = read_table(ROOT / "tests/mutation/maintenance_mutants.toml")
+SPLITS = read_table(ROOT / "tests/mutation/split_mutants.toml")
 MODELS = read_table(ROOT / "tests/mutation/model_mutants.toml")
 GUARDED = [
     mutant
@@ -22,7 +23,7 @@ GUARDED = [
 ]
 UNGUARDED = [
     mutant
-    for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MAINTENANCE.mutants
+    for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MAINTENANCE.mutants + SPLITS.mutants
     if mutant not in GUARDED
 ]
 

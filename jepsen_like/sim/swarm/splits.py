@@ -5,6 +5,7 @@ loaded, and all their faults wait for a step.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from random import Random
 from typing import get_args
 
@@ -78,7 +79,9 @@ def generate_split_plan(seed: int, max_span: Micros) -> Plan:
         voters=voters,
         machine="journals" if origin == "first" else "key-value",
         settings=Settings(election_timeout=_TIMEOUT, heartbeat=_TIMEOUT // 4),
-        weather=network_conditions(random, calm=is_gentle or random.random() < 0.3),
+        weather=replace(
+            network_conditions(random, calm=is_gentle or random.random() < 0.3), patience=_TIMEOUT
+        ),
         resets="crashes" if is_gentle else random.choice(("none", "crashes", "crashes and cuts")),
         sync=random.choice(((200, 500), (200, 2_000, 20_000))),
         segment=random.choice((32 << 10, 256 << 10)),
@@ -135,5 +138,7 @@ def _at_step(random: Random, how: SplitTrouble, counts: Sequence[int], *, is_gen
         occurrence=random.randint(1, len(counts) - 1 if step in ("begun", "finished") else sum(counts[:-1])),
         how=how,
         victims=random.choice(victims),
-        span=random.randrange(50_000, _TIMEOUT if is_gentle else random.choice((1, 4)) * _TIMEOUT),
+        # Responses are only delayed, unless the cut outlasts the patience of their connections.
+        span=_TIMEOUT * (how == "lost-responses")
+        + random.randrange(50_000, _TIMEOUT if is_gentle else random.choice((1, 4)) * _TIMEOUT),
     )

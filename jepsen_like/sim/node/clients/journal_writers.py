@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.registry import CLASSES
@@ -15,17 +16,21 @@ from jepsen_like.sim.node.clients.journal_history import (
     serving_groups,
 )
 from jepsen_like.sim.node.clients.journal_subscribers import JournalSubscribers
+from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Micros
 from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.seal import SEAL
 from raftlog.machine.state_machine import StateMachine
 
 _MAX_DELAY: Micros = 2_500_000
 _TIMER_PATIENCE: Micros = 20_000_000
-_BURST = 4
-_BURST_POLL: Micros = 20_000
+_ATTEMPT_POLL: Micros = 20_000
+_SEAL_POLL: Micros = 1_000
+_KINDS = ("append", "append", "read", "read", "read", "all", "timer", "mark", "once", "again")
 
 
 class JournalWriters:
@@ -73,27 +78,31 @@ class JournalWriters:
                 tasks.create_task(hold(key))
 
     async def _call_around_seals(self, caller: Caller, until: float, tasks: asyncio.TaskGroup) -> None:
-        """Start concurrent calls between each attempt and its seal, which follows within a heartbeat."""
+        """Start calls just before each seal, and while the seal is in the log but not yet applied."""
         world, last = caller.world, 0
+        await self._call_any(caller, ("append",))  # opens a session
         while not caller.is_over(until):
-            await asyncio.sleep(_BURST_POLL / 1e6)
-            if (
-                world.listed.splits
-                and (attempt := world.listed.splits[-1].attempt)
-                and attempt.number != last
-            ):
-                last = attempt.number
-                for _ in range(_BURST):
-                    tasks.create_task(self._call_any(caller))
-                    await asyncio.sleep(caller.random.random() * world.plan.settings.heartbeat / _BURST / 1e6)
+            await asyncio.sleep(_ATTEMPT_POLL / 1e6)
+            for split in world.listed.splits[-1:]:
+                if split.attempt is None or split.attempt.number == last:
+                    continue
+                last, parent = split.attempt.number, world.groups[split.parents[len(split.seals)]]
+                keys = [key for key in self._keys if has_key(parent, key)]
+                for kinds in (("append", "timer"), ("once", "mark")):
+                    tasks.create_task(self._call_any(caller, kinds, keys))
+                await world.wait_until(
+                    2 * world.plan.settings.heartbeat, partial(_ends_with_seal, parent), _SEAL_POLL
+                )
+                for kinds in (("append", "once"), ("read", "all"), ("mark", "again")):
+                    tasks.create_task(self._call_any(caller, kinds, keys))
 
-    async def _call_any(self, caller: Caller) -> None:
+    async def _call_any(
+        self, caller: Caller, kinds: Sequence[str] = _KINDS, keys: Sequence[str] = ()
+    ) -> None:
         history, random = self._history, caller.random
-        key, now = random.choice(self._keys), caller.world.loop.micros
+        key, now = random.choice(keys or self._keys), caller.world.loop.micros
         with suppress(CallFailed, CallUnknown):
-            match random.choice(
-                ("append", "append", "read", "read", "all", "timer", "mark", "once", "again")
-            ):
+            match random.choice(kinds):
                 case "read":
                     await self._read_each(caller, random.sample(self._keys, len(self._keys) // 2))
                 case "all":
@@ -152,10 +161,12 @@ class JournalWriters:
     # -- after the faults
 
     async def try_node(self, caller: Caller, calls: int) -> None:
-        """Write and read the keys that the caller can reach."""
+        """Write and read the keys that the caller can reach, and repeat the oldest idempotent write."""
         keys = self._reachable_keys(caller)
         for key in caller.random.sample(keys, min(len(keys), 1)):
             await self._send(caller, self._history.new_write(key))
+        if caller.probed_host is None and self._repeatable:
+            await self._send_once(caller, self._repeatable.pop(0))
         await self._read_each(caller, keys)
 
     async def audit(self, caller: Caller) -> None:
@@ -193,6 +204,13 @@ class JournalWriters:
             group for group in serving_groups(caller.world) if host is None or host.id in group.membership.ids
         ]
         return [key for key in self._keys if any(has_key(group, key) for group in groups)]
+
+
+def _ends_with_seal(group: SimGroup) -> bool:
+    entry = next(group.checker.log.written_entries(), None)
+    if entry is None or entry.kind is not EntryKind.COMMANDS:
+        return False
+    return any(command.machine == SEAL for command in decode_commands(entry.payload))
 
 
 async def _record(write: Write, call: Awaitable[object]) -> None:
