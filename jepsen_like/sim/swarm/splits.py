@@ -91,7 +91,7 @@ def generate_split_plan(seed: int, max_span: Micros) -> Plan:
             takes=random.choice(((1_000,), (1_000, 30_000))),
         ),
         workload=Workload(
-            clients=2,
+            clients=3 if seed % 10 == 7 else 2,
             rate=1.5,
             keys=8,
             watchers=1,

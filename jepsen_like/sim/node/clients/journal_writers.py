@@ -30,6 +30,8 @@ _MAX_DELAY: Micros = 2_500_000
 _TIMER_PATIENCE: Micros = 20_000_000
 _ATTEMPT_POLL: Micros = 20_000
 _SEAL_POLL: Micros = 1_000
+_READER = "c3"
+"""A third client only reads, so that no rejected command tells it of a split."""
 _KINDS = ("append", "append", "read", "read", "read", "all", "timer", "mark", "once", "again")
 
 
@@ -61,6 +63,10 @@ class JournalWriters:
             if int(caller.name[1:]) > self._workload.clients:
                 tasks.create_task(self._hold_keys(caller, until))
                 await self._subscribers.run_client(caller, until)
+            elif caller.name == _READER:
+                await call_repeatedly(
+                    caller, 2 * self._workload.rate, until, partial(self._call_any, kinds=("read", "all"))
+                )
             else:
                 tasks.create_task(self._call_around_seals(caller, until, tasks))
                 await call_repeatedly(caller, self._workload.rate, until, self._call_any)

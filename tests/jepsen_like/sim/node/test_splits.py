@@ -18,7 +18,7 @@ FOUND_BY = {
     "first_placement_deletes_replicas": 90_000_044,
     "birth_overwrites_vote": 90_000_025,
     "seal_checked_on_arrival": 90_000_033,
-    "sealed_parent_answers_queries": 90_000_003,
+    "sealed_parent_answers_queries": 90_000_077,
     "results_are_not_copied": 90_000_023,
     "idempotency_keys_are_not_copied": 90_000_033,
     "restart_copies_sessions_again": 90_000_025,
