@@ -10,7 +10,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from bench import against, failover, groups, growth, large, large_cluster, pauses, reads, shards
+from bench import against, failover, groups, growth, large, large_cluster, pauses, reads, shards, splitting
 from bench.__main__ import main
 from bench.processes import python
 from bench.systems import SYSTEMS
@@ -167,3 +167,10 @@ def test_snapshots_are_measured_and_a_node_that_catches_up_from_one(tmp_path: Pa
     assert [pause["what"] for pause in taken["pauses"]] == ["no snapshot", "a snapshot"]
     assert all(pause["batches"] > 1 for pause in taken["pauses"])
     assert found["feeding"]["bytes"] > 64_000
+
+
+@pytest.mark.accept
+def test_splits_lose_nothing_while_leaders_are_killed(tmp_path: Path) -> None:
+    steps = run_for_json(tmp_path, splitting.main, "--keys 100000")
+    assert [step["shards"] for step in steps] == [4, 12, 4, 12]
+    assert sum(step["kills"] for step in steps) > 0
