@@ -9,6 +9,7 @@ import msgspec
 from raftlog.core.ids import Index, NodeId, Term
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventStream
 from raftlog.node.replica import Replica
 from raftlog.storage import DiskError
@@ -28,6 +29,8 @@ class ViewRequest(msgspec.Struct, frozen=True, kw_only=True):
     events_from: Position | None = None
     """The position of the wanted events, if any. Only an event of one of the `kinds` is news then."""
     kinds: tuple[str, ...] = ()
+    inherited_events: Sequence[Emitted] | None = None
+    """Events of the group's ancestors in a split, for `ReplicaView.withheld`."""
 
 
 class EventBatch(msgspec.Struct, frozen=True):
@@ -49,6 +52,8 @@ class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
     level: int = 0
     restored_at: Index = 0
     events: EventBatch = EventBatch()
+    withheld: frozenset[int] | None = None
+    """The result of `withheld_among` for the request's `inherited_events`."""
 
 
 async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], None]) -> None:
@@ -57,6 +62,11 @@ async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], No
         request = msgspec.msgpack.decode(body, type=ViewRequest)
     except (ValueError, RecursionError) as error:
         return done(refusal(Kind.BAD_COMMAND, f"this is no request for a replica's view: {error}"))
+    try:
+        inherited = request.inherited_events
+        withheld = None if inherited is None else withheld_among(replica.applier.machine, inherited)
+    except USER_ERRORS as error:
+        return done(refusal(Kind.BAD_COMMAND, f"these are no events of the state machine: {error!r}"))
     events, wait = EventBatch(), min(MAX_WAIT, request.wait)
     if request.events_from is not None:
         if replica.raft.state.fence.active or (stream := replica.apply_queue.events) is None:
@@ -80,8 +90,17 @@ async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], No
         level=membership.versions.level,
         restored_at=max(membership.restored_at, 0),
         events=events,
+        withheld=withheld,
     )
     return done(Result(Kind.OK, msgspec.msgpack.encode(view)))
+
+
+def withheld_among(machine: object, rows: Sequence[Emitted]) -> frozenset[int] | None:
+    """Return the numbers of the rows that a state machine withholds, or None if it withholds no event at all."""
+    find_withheld = getattr(machine, "find_withheld_events", None)  # `WithholdsEvents`
+    if find_withheld is None or (is_withheld := find_withheld()) is None:
+        return None
+    return frozenset(number for number, row in enumerate(rows) if is_withheld(row.kind, row.key, row.body))
 
 
 async def read_events(

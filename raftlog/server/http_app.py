@@ -139,7 +139,10 @@ class HttpApp:
         replica, entries = node.replica(group), node.newest_entries(group, ENTRIES_SHOWN)
         results = dict(replica.apply_queue.recent_results)
         rows = entry_rows(entries, results, type(machine := replica.applier.machine), ENTRIES_SHOWN)
-        has_erased = isinstance(machine, WithholdsEvents) and machine.find_withheld_events() is not None
+        # A parent does not learn of its children's erasures.
+        has_erased = isinstance(machine, WithholdsEvents) and (
+            replica.applier.seal or machine.find_withheld_events()
+        )
         return without_arguments(rows) if has_erased else rows
 
     async def _measure(self) -> ServerMetrics:

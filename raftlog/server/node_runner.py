@@ -179,7 +179,7 @@ class NodeRunner:
             on_error=self._report_error,
         )
         self._context.dispatcher = service.dispatcher
-        self._context.events = EventService(node)
+        self._context.events = EventService(node, gateway=self._context.gateway)
         self._port.open(service, self._context.events)
         for impairment in impairments(self._context, node, self._port.advertised):
             self._context.log(impairment)

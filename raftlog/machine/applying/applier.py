@@ -49,11 +49,10 @@ from raftlog.machine.applying.group_state import RestoredState, StateView, rebui
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.applying.state_parts import digest_of_state, snapshot_version
 from raftlog.machine.command_catalog import known_parameters, unknown_part
-from raftlog.machine.division import Owns, keep_keys
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
 from raftlog.machine.outbox import Outbox
-from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles, WithholdsEvents
+from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, unsaved_attributes
@@ -518,24 +517,8 @@ class Applier:
         elif change.action is SealAction.RELEASE:
             runner.seal = msgspec.structs.replace(seal, is_released=True)
             runner.sessions, runner.timers = Sessions(self._limits), Timers()
-            if not self._keep_only_erasures():
-                runner.replace_machine(
-                    self.class_versions.new_machine(versions.command_version), versions.level
-                )
+            runner.replace_machine(self.class_versions.new_machine(versions.command_version), versions.level)
             self._change_versions(Versions(versions.level, seal.command_version))
-
-    def _keep_only_erasures(self) -> bool:
-        """Drop all keys of a parent that must go on withholding events. Return False if no state is to be kept."""
-        machine = self._runner.machine
-        try:
-            if not isinstance(machine, WithholdsEvents) or machine.find_withheld_events() is None:
-                return False
-            keep_keys(machine, Owns(kept=(), among=(0,), shards=1))
-        except MemoryError:
-            raise
-        except Exception:  # noqa: BLE001 - user code, which fails alike on every replica
-            return False
-        return True
 
     def rewind_as_child(self, group: GroupId) -> None:
         """Turn a copy of a parent's state into the undivided first state of a child, at the entry of the seal."""

@@ -4,7 +4,7 @@
 - `service`: the entry point for the commands and queries of gRPC clients.
 - `client_stream`: serves a stream of batched calls; `responses` packs its results into frames.
 - `unary`: serves single calls with JSON arguments.
-- `subscriptions`: serves event streams.
+- `subscriptions`: serves event streams; `withheld_events` hides erased values in them.
 - `routing`: finds the state machine that a request is for.
 - `gateway`: forwards requests for placed groups to the nodes that have them.
 - `limits`: bounds the memory that one client can use.

@@ -16,14 +16,16 @@ import msgspec
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.split import is_layout_name, public_name
+from raftlog.machine.calls import CallError
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
-from raftlog.machine.split_routing import serving_groups
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
 from raftlog.server.access import Permit
+from raftlog.server.services.dispatcher import Forwarder
 from raftlog.server.services.routing import end_of_parent, is_placed, name_of
+from raftlog.server.services.withheld_events import visible_events
 from raftlog.storage import DiskError
 from raftlog.transport.client.frames import (
     FULL,
@@ -78,7 +80,10 @@ _UNKNOWN_MACHINE = "this node does not know that state machine, and has no leade
 class EventService:
     """Serves event subscriptions, up to a max number at a time."""
 
-    def __init__(self, node: Node, *, max_subscribers: int = MAX_SUBSCRIBERS) -> None:
+    def __init__(
+        self, node: Node, *, max_subscribers: int = MAX_SUBSCRIBERS, gateway: Forwarder | None = None
+    ) -> None:
+        self._gateway = gateway
         self._node = node
         self.max_subscribers = max_subscribers
         self.subscribers = 0
@@ -114,7 +119,7 @@ class EventService:
         has_room = self.subscribers < self.max_subscribers
         self.subscribers += has_room
         try:
-            stream = _Stream(self._node, self._replicas, request, link, permit)
+            stream = _Stream(self._node, self._replicas, request, link, permit, self._gateway)
             if request.shards:
                 check = partial(self._check_shards, request, has_room)
                 await _ShardSubscriber(stream, check, self._passes).serve()
@@ -291,8 +296,15 @@ class _Stream:
     """A subscriber's request and link."""
 
     def __init__(
-        self, node: Node, replicas: _Replicas, request: SubscribeFrame, link: Link, permit: Permit | None
+        self,
+        node: Node,
+        replicas: _Replicas,
+        request: SubscribeFrame,
+        link: Link,
+        permit: Permit | None,
+        gateway: Forwarder | None,
     ) -> None:
+        self.gateway = gateway
         self.node = node
         self.replicas = replicas
         self.request = request
@@ -378,19 +390,20 @@ class _EventSource:
         if batch is None:
             return None
         end = end_of_parent(self._node, self.group)
+        if end is None and (seal := self._applier.seal) is not None and seal.is_released:
+            return self._refuse("this node does not know the new shards yet", elsewhere=True)
         if isinstance(batch, EventsGone):
             return _gone(self.group, min(batch.first, end or batch.first))
         if end is not None and self.position < end < batch.end:
             batch = msgspec.structs.replace(batch, end=end)
+        if rows := self.filter.select(batch.rows):
+            try:
+                rows = await visible_events(
+                    self._node, self._stream.gateway, self.group, self._applier.machine, rows
+                )
+            except CallError as error:
+                return self._refuse(f"a new shard cannot be asked for erased values: {error}", elsewhere=True)
         self.position = batch.end
-        rows = self.filter.select(batch.rows)
-        if rows:
-            rows = _without_withheld(self._applier.machine, rows)
-        if rows and end is not None:  # after a split, only the children learn of erasures
-            for child in filter(
-                self._node.serves, serving_groups(self._node.machines.listed.splits, self.group)
-            ):
-                rows = _without_withheld(self._node.replica(child).applier.machine, rows)
         return ShardEvents(self.group, batch.end, rows)
 
     def ending(self) -> ShardEvents | None:
@@ -702,13 +715,6 @@ def _refused(group: GroupId, reason: str, *, elsewhere: bool = False) -> ShardEv
 
 def _gone(group: GroupId, first: Position) -> ShardEvents:
     return ShardEvents(group, first, refusal=f"events before {first} are gone here", gone=True)
-
-
-def _without_withheld(machine: object, rows: Sequence[Emitted]) -> Sequence[Emitted]:
-    find_withheld = getattr(machine, "find_withheld_events", None)  # `WithholdsEvents`
-    if find_withheld and (is_withheld := find_withheld()):
-        return [row for row in rows if not is_withheld(row.kind, row.key, row.body)]
-    return rows
 
 
 def _size_of(rows: Sequence[Emitted]) -> int:

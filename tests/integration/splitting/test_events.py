@@ -214,7 +214,6 @@ async def test_a_parent_withholds_erased_values(world):
     assert await replay(world, BEGINNING) == {KEYS[0]: [1], KEYS[1]: [1], KEYS[2]: [0, 1]}
     parent = leader_of(world).node.replica(0).applier.machine
     assert parent.count() == 0
-    assert parent.find_withheld_events()
 
 
 @cluster_test(machine=KeyValue)
@@ -320,3 +319,16 @@ async def test_an_http_stream_ends_when_a_first_placement_takes_its_replica(tmp_
         await ada.put("/kv/after", data="")
         async with ada.get("/events", headers=resume) as events:
             assert json.loads((await next_event(events))["data"])["key"] == "after"
+
+
+@cluster_test(machine=KeyValue)
+async def test_a_parent_withholds_what_children_on_other_nodes_have_erased(world):
+    await write(world, 0)
+    await write(world, 1)
+    await split_machine(world, "kv", 2, replicas=1)
+    await wait_until_balanced(world)
+    assert len({placement.nodes for placement in group_list(world).placements.values()}) == 2
+    async with client_of(world, "c") as client:
+        for key in KEYS[1:]:
+            await client.call(KeyValue.erase_history, key)
+    assert await replay(world, BEGINNING) == {key: [1] for key in KEYS} | {KEYS[0]: [0, 1]}
