@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
-import msgspec
 
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.client.blocking import BlockingCalls
@@ -142,7 +141,7 @@ def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> 
     """
     result = client.options(machine=GROUPS, level=level).read(b"")
     if result.kind is Kind.OK:
-        return msgspec.msgpack.decode(result.body, type=MachineDirectory)
+        return MachineDirectory.decode(result.body)
     if result.kind is Kind.BAD_COMMAND:
         return None
     raise call_error("the list of state machines", result)

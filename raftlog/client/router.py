@@ -12,8 +12,6 @@ from dataclasses import replace
 from random import Random
 from typing import NamedTuple, Protocol, TypeVar
 
-import msgspec
-
 from raftlog.client.address_picker import AddressPicker, KnownNodes, ReplicaPicker
 from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.engine.blocking_attempts import BlockingAttempts
@@ -43,7 +41,6 @@ from raftlog.transport.struct_codec import BadFrame
 
 E = TypeVar("E", bound=Engine)
 
-_read_directory = msgspec.msgpack.Decoder(MachineDirectory).decode
 _NO_NAMES = refusal(Kind.FAILED, "the cluster's release supports only one state machine: omit the name")
 _MAX_BLOCKING_SHARDS = 16
 """The max number of shards that get blocking links, each of which costs two sockets."""
@@ -401,7 +398,7 @@ class Router:
 
     def update_directory(self, encoded: bytes) -> MachineDirectory:
         """Adopt a directory that a node sent, unless the cached directory is newer. Return the directory now in use."""
-        directory, cached = _read_directory(encoded), self.directory
+        directory, cached = MachineDirectory.decode(encoded), self.directory
         if cached is not None and directory.changes < cached.changes:
             return cached
         self.directory = directory

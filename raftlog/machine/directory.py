@@ -11,7 +11,7 @@ import msgspec
 
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId
-from raftlog.core.split import Split, is_layout_name, layout_name, public_name
+from raftlog.core.split import Split, is_layout_name, layout_name, public_name, replacing_split
 from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
 from raftlog.machine.split_routing import original_group
 from raftlog.machine.state_machine import StateMachine
@@ -115,6 +115,27 @@ class MachineDirectory(msgspec.Struct, frozen=True):
                 if layout == layout_name(present.machine_name, shards) and number in map(str, range(shards)):
                     return GroupId(first + int(number))
         return self.named(name).group
+
+    def encode(self) -> bytes:
+        """Encode the directory for clients, with a placeholder in `machines` for each former shard.
+
+        An earlier release routes the waiting calls of a missing group again, and so repeats a command for all shards.
+        """
+        placeholders = (
+            msgspec.structs.replace(parent, classes=("former shard",), events=(), by_name_only=True)
+            for parent in self.other_layouts
+            if parent.shards and replacing_split(self.splits, parent.group)
+        )
+        machines = sorted((*self.machines, *placeholders), key=attrgetter("group"))
+        return msgspec.msgpack.encode(msgspec.structs.replace(self, machines=tuple(machines)))
+
+    @classmethod
+    def decode(cls, encoded: bytes) -> "MachineDirectory":
+        """Decode a directory that a node has sent. Raises msgspec.DecodeError."""
+        directory = msgspec.msgpack.decode(encoded, type=cls)
+        others = {machine.group for machine in directory.other_layouts}
+        machines = (machine for machine in directory.machines if machine.group not in others)
+        return msgspec.structs.replace(directory, machines=tuple(machines))
 
     def named(self, name: str) -> ServedMachine:
         """Return the group with this name, ignoring case. Raises NoSuchMachine, also for a sharded state machine."""

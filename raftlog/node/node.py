@@ -16,8 +16,6 @@ from random import Random
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
-import msgspec
-
 from raftlog.core.entry import Command, Entry
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, Index, Micros, NodeId, Term
@@ -554,7 +552,12 @@ class Node:
     def up_to_seal(self, group: GroupId, index: Index) -> Index:
         """Limit an index for a client to the group's seal. A read in a child would wait in vain for a later index."""
         seal = self._replicas[group].applier.seal if group in self._replicas else None
-        return index if seal is None else min(index, seal.at.index)
+        if seal is None:
+            return index
+        # This replica may lag at a seal that was lifted, and have relayed the results of later commands.
+        if (split := replacing_split(self.machines.listed.splits, group)) is None:
+            return min(index, max(seal.at.index, self.forwarded_index(group)))
+        return min(index, (split.seal_of(group) or seal.at).index)
 
     def _is_sealed(self, replica: Replica) -> bool:
         """Return whether a split has frozen a replica's state, or has given its keys to other groups."""
@@ -712,7 +715,7 @@ class Node:
         if awaited := self.machines.awaited:
             reason = f"the cluster is still adding the state machines {', '.join(awaited)}"
             return refusal(Kind.FAILED, reason, retry_after=self.settings.heartbeat)
-        return Result(Kind.OK, msgspec.msgpack.encode(self.machines.directory))
+        return Result(Kind.OK, self.machines.directory.encode())
 
     # -- operator requests
 

@@ -16,7 +16,6 @@ from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.node.fork import ForkFailed
 from raftlog.node.replica import Replica
 from raftlog.node.snapshots.schedule import SMALL_STATE
-from raftlog.server.front_end.port import has_front_end
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.util.text import describe_error
@@ -26,7 +25,6 @@ _MAX_BYTES = 4 << 20
 """The limits on the recent commands whose keys are checked."""
 _POLL_SECONDS = 0.005
 _POLLS = 400
-_NO_FRONT_END = "the class has a TCP front end, which stops working, because front ends cannot serve shards"
 
 
 async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
@@ -40,9 +38,6 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
 
     context, applier, forker = parent.context, parent.applier, parent.context.copies
     name, recent = context.wal.listed.name_of(parent.group) or split.name, await _recent_commands(parent)
-    warnings = (
-        [_NO_FRONT_END] if has_front_end(applier.class_versions.newest) and not split.old_shards else []
-    )
 
     def divide(copy: Applier) -> DividedParent:
         children = split.children_of(parent.group)
@@ -55,7 +50,7 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
             sizes=report.sizes,
             seconds=report.seconds,
             problem=report.problem,
-            warnings=(*report.warnings, *warnings),
+            warnings=report.warnings,
         )
 
     def can_copy() -> bool:

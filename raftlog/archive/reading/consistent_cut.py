@@ -19,7 +19,7 @@ from raftlog.archive.moments import LATEST, Moment, time_text
 from raftlog.archive.reading.bisection import Bisection
 from raftlog.archive.reading.history import History, MachineHistory
 from raftlog.archive.reading.past import Past
-from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.group_list import GroupList, ListedGroup, shard_name
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.event import Position
@@ -128,6 +128,10 @@ class ConsistentCut:
     def announce_undo(self, groups: Container[GroupId]) -> None:
         """Tell the state machines that commands were taken out of these groups (`Machine.after_undo`)."""
         undone = {self.name_of(past.history) for group, past in self.pasts.items() if group in groups}
+        # A link keeps the name that its source had before any split.
+        for split in self.listed.splits:
+            if any(public_name(name) == split.name for name in undone):
+                undone |= {split.name, *(shard_name(split.name, shard) for shard in range(split.old_shards))}
         for name, past in self._by_name.items():
             if undone and (hook := getattr(type(past.state), "after_undo", "")):
                 pkgutil.resolve_name(hook)(name, past.state, undone)

@@ -290,7 +290,7 @@ class ClientStream:
             self._members[group] = status.members
         if group in self._checks.misrouted:
             self._checks.misrouted.remove(group)
-            return msgspec.structs.replace(status, machines=msgspec.msgpack.encode(node.machines.directory))
+            return msgspec.structs.replace(status, machines=node.machines.directory.encode())
         return status
 
     def _placed_status_frame(self, group: GroupId) -> NodeFrame:

@@ -47,8 +47,8 @@ def sealed_rejections(
 def _must_fail(node: Node, group: GroupId, call: Command | Query, has_finished: bool) -> bool:
     """Return whether an earlier release would mishandle a call that waits, or that is routed again.
 
-    Its `call_all_shards` repeats a command in every shard if any shard's call is routed again, which happens to all
-    waiting calls when the client learns the new shards. That includes the commands that wait for a session.
+    Its `call_all_shards` repeats a command in every shard if any shard's call is routed again. That includes the
+    commands that wait for a session.
     """
     if isinstance(call, Query):
         return False
@@ -57,7 +57,7 @@ def _must_fail(node: Node, group: GroupId, call: Command | Query, has_finished: 
     try:
         if call.machine == SESSIONS:
             if call_in(Sessions, call.body) is Sessions.open.call:
-                return shards > 1 and not has_finished
+                return shards > 1
             return has_finished  # the client would resend a misrouted renewal to group 0 for ever
         if call.machine != MACHINE or kind is None or shards <= 1:
             return False

@@ -3,12 +3,14 @@
 import asyncio
 from unittest.mock import patch
 
+import msgspec
 import pytest
 
 from raftlog import Context, Machine, command, query, shard_of_key
 from raftlog.core.entry import Command
 from raftlog.core.split import running_split
 from raftlog.machine.calls import encode_call
+from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEALED
@@ -27,6 +29,8 @@ from tests.support.placement import (
     wait_until_balanced,
 )
 from tests.support.polling import until
+
+pytestmark = pytest.mark.medium
 
 USERS = [f"user{number}" for number in range(40)]
 
@@ -191,3 +195,16 @@ async def test_a_state_machine_on_all_nodes_is_placed_while_it_serves(world):
     await wait_until_balanced(world)
     assert len(hosts_of(world, group)) == 5
     assert await visit(world) == [11] * len(USERS)
+
+
+@cluster_test()
+async def test_earlier_releases_do_not_take_former_shards_for_removed(world):
+    parents = await add_placed(world, "visits", Visits, shards=2)
+    children = await split_machine(world, "visits", 4)
+    await asyncio.sleep(1)
+    directory = leader_of(world).node.machines.directory
+    sent = msgspec.msgpack.decode(directory.encode(), type=MachineDirectory)
+    earlier = MachineDirectory(sent.machines, sent.changes)
+    assert all(map(earlier.of_group, parents))
+    assert [shard.group for shard in earlier.groups_of_class("Visits")] == children
+    assert MachineDirectory.decode(directory.encode()) == directory
