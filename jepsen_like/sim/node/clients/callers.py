@@ -5,6 +5,7 @@ A `ClientWorkload` decides which calls to make. It is either the built-in `Workl
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from copy import copy
 from random import Random
 from typing import ParamSpec, Protocol, TypeVar
 
@@ -68,6 +69,13 @@ class Caller:
         self.level = level
         self.random = random
         self._by_key = by_key
+        self._idempotency_key: str | None = None
+
+    def with_idempotency_key(self, key: str) -> "Caller":
+        """Return a caller that shares this client and sends its commands with an idempotency key."""
+        caller = copy(self)
+        caller._idempotency_key = key
+        return caller
 
     def at(self, level: Level) -> "Caller":
         """Return a caller that shares this client and runs queries at the given consistency level."""
@@ -111,17 +119,15 @@ class Caller:
         if self._by_key is not None and isinstance(method.shard_by, str):
             client = self._by_key
             self.world.trace.count("event/routed-by-key")
-        return await self._record(
-            method.name, args, lambda: client.at(self.level).call(method, *args, **kwargs)
-        )
+        calls = client.options(level=self.level, idempotency_key=self._idempotency_key)
+        return await self._record(method.name, args, lambda: calls.call(method, *args, **kwargs))
 
     async def call_all_shards(
         self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> list[R]:
         """Call a method in every shard, and return the results. Records and raises like `call`."""
-        return await self._record(
-            method.name, args, lambda: self.client.call_all_shards(method, *args, **kwargs)
-        )
+        calls = self.client.options(idempotency_key=self._idempotency_key)
+        return await self._record(method.name, args, lambda: calls.call_all_shards(method, *args, **kwargs))
 
     async def _record(self, method: str, args: tuple[object, ...], call: Callable[[], Awaitable[R]]) -> R:
         world, flight = self.world, self.world.trace.serial()

@@ -140,9 +140,8 @@ class JournalWriters:
 
     async def _send_once(self, caller: Caller, write: Write) -> None:
         """Send a write with an idempotency key, and let any client repeat it later."""
-        client = caller.client.options(idempotency_key=write.value)
         try:
-            await self._send(Caller(caller.world, caller.name, client, caller.random, caller.deadline), write)
+            await self._send(caller.with_idempotency_key(write.value), write)
         finally:
             self._repeatable.append(write)
 
