@@ -274,6 +274,14 @@ class BlockingClient(BlockingCalls):
         """Return a view of this client for each shard of a state machine, like `Client.shards`."""
         return [self.machine(shard._route_name) for shard in self._run(self._client.shards(machine))]
 
+    def continues(self, earlier: Position, later: Position) -> bool:
+        """Return whether a position continues the events of an earlier position, like `Client.continues`."""
+
+        async def compare() -> bool:
+            return self._client.continues(earlier, later)
+
+        return self._run(compare())
+
     def pipeline(self) -> "BlockingPipeline":
         """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`."""
         return BlockingPipeline(_BoundRun(self._threads), self._client.pipeline())

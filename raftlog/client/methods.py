@@ -22,6 +22,7 @@ from raftlog.machine.calls import (
     CallError,
     CallFailed,
     CallUnknown,
+    call_error,
     decode_result,
     encode_call,
     is_query,
@@ -34,6 +35,7 @@ from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.sharding import merge_results, partial_command_reason
+from raftlog.machine.split_routing import may_predate_split
 from raftlog.machine.state_machine import GROUPS
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.transport.client.consistency import Level, LevelKind
@@ -432,6 +434,17 @@ class Calls:
         result, expires_at = MISROUTED, expires_at or _now() + self._deadline
         while result is MISROUTED:
             if isinstance(found := await self._find_engines(method, body, expires_at), Result):
+                routes, may_be_retry = (
+                    self._routes(),
+                    self._key and level is COMMAND and found.kind is Kind.FAILED,
+                )
+                if (
+                    may_be_retry
+                    and method
+                    and isinstance(routes, Router)
+                    and routes.was_split(self._route_name, method)
+                ):
+                    return refusal(Kind.UNKNOWN, may_predate_split(call_error("", found).refusal.reason))
                 return found
             if isinstance(found, list):
                 assert method is not None, "only a method can merge results"

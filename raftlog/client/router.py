@@ -211,6 +211,15 @@ class Router:
     def is_sharded(self, name: str, method: Call) -> bool:
         return (name, method.owner) in self._sharded
 
+    def was_split(self, name: str, method: Call) -> bool:
+        """Return whether the state machine of a method, which was just routed, has got shards from a split."""
+        if self.directory is None or not self.is_sharded(name, method):
+            return False
+        served = self.directory.of_group(self._sharded[name, method.owner].group)
+        return served is not None and any(
+            split.name == served.machine_name for split in self.directory.splits
+        )
+
     async def current_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
         """Return the target that `choose` picks from an up-to-date directory, or a failed result."""
         if (

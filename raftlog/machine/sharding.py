@@ -189,8 +189,8 @@ def why_keys_move(machine: type[StateMachine], recorded: Mapping[str, str]) -> s
 def _find_missing_rule(machine: type[StateMachine]) -> str | None:
     if not shard_rules(machine):
         return (
-            'no method names its key, as @command(shard_by="user") does. With --replicas alone, the whole state '
-            "machine is placed on some of the nodes"
+            'no method names its key, as @command(shard_by="user") does. With --replicas alone, `machine add` '
+            "places the whole state machine on some of the nodes, as `raftlog placement replicas` does later"
         )
     for base in machine.__mro__:
         if (vars(base).get("http_front_end") or vars(base).get("tcp_front_end")) and not shard_rules(base):

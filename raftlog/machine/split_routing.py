@@ -52,3 +52,8 @@ def original_group(splits: Sequence[Split], group: GroupId) -> GroupId:
         if (parent := split.parent_of(group)) is not None:
             group = parent
     return group
+
+
+def may_predate_split(reason: str) -> str:
+    """Describe the unknown outcome of a command that has an idempotency key, and fits no single shard any more."""
+    return f"if this idempotency key was used before the split, the command may have run: read first. Now {reason}"

@@ -25,8 +25,9 @@ from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.seal import SEALED
-from raftlog.machine.sharding import call_in, merge_results
-from raftlog.machine.split_routing import WAS_SPLIT, serving_groups
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import MalformedCall, call_in, merge_results
+from raftlog.machine.split_routing import WAS_SPLIT, may_predate_split, serving_groups
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
@@ -125,8 +126,14 @@ class Dispatcher:
         machine, body, execute = request.machine, request.body, execute or self.run_once
         self.admit(request)
         is_routed = is_placed(self.node, machine.group)
-        groups = groups_of_call(self.node, machine, body, request.level) if is_routed else [machine.group]
-        responses = await self._run_in_each(groups, request, execute, all_shards=False)
+        try:
+            groups = groups_of_call(self.node, machine, body, request.level) if is_routed else [machine.group]
+            responses = await self._run_in_each(groups, request, execute, all_shards=False)
+        except NotShardable as error:
+            may_be_retry = request.key and request.level is None and not isinstance(error, MalformedCall)
+            if may_be_retry and any(split.name == machine.name for split in self.node.machines.listed.splits):
+                raise CallFailure(FailureKind.INVALID, may_predate_split(str(error)), "unknown") from None
+            raise
         if len(responses) == 1:
             return responses[0][1]
         with user_code(FailureKind.FAULT, "the shards' results cannot be merged"):

@@ -87,17 +87,23 @@ class StoreExport:
         shards = [client] if has_shard_tag(self._prefix) else await client.shards(KeyValue)
         start = self._scratch.seek(0, os.SEEK_END)
 
+        if shards[0] is client:
+            await self._read_shards(client, shards, report)
+            return
+        _, before = await client.call_with_position(KeyValue.store_version, self._prefix)
+
         async def is_split() -> bool:
-            return shards[0] is not client and len(
-                await client.call_all_shards(KeyValue.store_version)
-            ) > len(shards)
+            _, now = await client.call_with_position(KeyValue.store_version, self._prefix)
+            if not client.continues(before, now):
+                raise ExportFailed(_REPLACED)
+            return len(await client.call_all_shards(KeyValue.store_version)) > len(shards)
 
         try:
             if not await is_split():
                 await self._read_shards(client, shards, report)
                 if not await is_split():
                     return
-        except (ExportFailed, SubscriptionRefused):
+        except (ExportFailed, SubscriptionRefused, CallFailed):
             if not await is_split():
                 raise
         # The events of a named shard end at its split. Those of the whole store continue, so read all shards at once.

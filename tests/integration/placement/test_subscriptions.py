@@ -31,8 +31,8 @@ def services(monkeypatch) -> list[EventService]:
     """The event services of all nodes that have started, in that order."""
     found, create = [], EventService.__init__
 
-    def record(service, node):
-        create(service, node)
+    def record(service, node, **options):
+        create(service, node, **options)
         found.append(service)
 
     monkeypatch.setattr(EventService, "__init__", record)

@@ -140,6 +140,12 @@ class FakeNode:
         self.ahead = 0
         """How far the leader whose answers it passes on is ahead of it."""
 
+    def is_sealed(self, group: GroupId) -> bool:
+        return False
+
+    def up_to_seal(self, group: GroupId, index: int) -> int:
+        return index
+
     def serves(self, group: GroupId) -> bool:
         return group == META
 

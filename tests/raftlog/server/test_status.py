@@ -1,11 +1,12 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
-from raftlog.admin.values import ArchiveGap, ArchiveStatus, StartProgress
+from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
 from raftlog.core.group_list import GroupList, ListedGroup
-from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
+from raftlog.core.ids import Boot, ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import Placement
+from raftlog.core.split import Split
 from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
@@ -65,10 +66,31 @@ NODE = NodeStatus(
     machine="Counter",
     machines=(
         ServedMachine(
-            group=GroupId(7), name="counter", classes=("Counter",), spec="m:Counter", shard=1, shards=2
+            group=GroupId(7),
+            name="counter",
+            classes=("Counter",),
+            spec="m:Counter",
+            shard=1,
+            shards=2,
+            is_first=True,
         ),
     ),
+    splits=(SplitStatus(name="counter", state="running"),),
     listed=GroupList(
+        changes=1,
+        splits=(
+            Split(
+                name="counter",
+                first_parent=7,
+                old_shards=2,
+                first_child=9,
+                shards=4,
+                replicas=1,
+                spec="",
+                cluster=1,
+                seals=(EntryId(1, 1),),
+            ),
+        ),
         groups=(
             ListedGroup(
                 id=7,
@@ -79,7 +101,7 @@ NODE = NodeStatus(
                 slot=0,
                 placement=Placement.on([A], replicas=1, leader=A, epoch=1),
             ),
-        )
+        ),
     ),
     placement=PlacementStatus(
         list_changes=1,

@@ -21,6 +21,8 @@ advertise-machine-front-end = ["audit=localhost:9192"]
 name = "Zo\N{LATIN SMALL LETTER E WITH DIAERESIS}"
 zone = "rack-1"
 machine = "counter:Counter"
+shards = ["kv=12"]
+replicas = ["kv=3"]
 join = ["127.0.0.1:7001", "127.0.0.1:7002"]
 learner = true
 replace = "n3"

@@ -45,6 +45,7 @@ def test_a_stream_has_the_documented_frames() -> None:
         None,
         None,
         None,
+        None,
     ]
     assert rest == [(2, b"one"), (2, b""), (3, b""), (3, b"")]
     assert end == (4, struct.pack("<Q", xxhash.xxh3_64_intdigest(stream[:-13])))
@@ -57,7 +58,7 @@ def test_an_appliers_snapshot() -> None:
     head, row, _, value, _, _ = frames(b"".join(applier.write(applier.capture())))
     assert msgspec.msgpack.decode(head[1]) == [
         "raftlog state", 1, 0, [1, 2], 1_000_020, applier.digest, [["raftlog.sessions", 1], ["Counter", 1]],
-        [LEVEL, 1], [fingerprint(Counter), 0], 0, None, None, None,
+        [LEVEL, 1], [fingerprint(Counter), 0], 0, None, None, None, None,
     ]  # fmt: skip
     assert msgspec.msgpack.decode(row[1]) == [session, False, 1, 1, 1, [], 3_600_000, 3_599_999_990, False]
     assert msgspec.msgpack.decode(value[1]) == {"value": 5}
