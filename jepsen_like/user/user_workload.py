@@ -26,6 +26,7 @@ from raftlog.core.group_list import shard_name
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.machine.calls import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
+from raftlog.machine.split_routing import serving_groups
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import Unsealed
 
@@ -114,9 +115,9 @@ class UserWorkload:
         return _calling(caller, self.code.sharded_name) if self.code.shards else caller
 
     def groups(self, world: "World") -> list[SimGroup]:
-        """Return the shards in order, or else group 0. The parents of started children are left out."""
+        """Return the shards by id, or else group 0. The parents of started children are left out."""
         if splits := world.listed.splits:
-            return [world.groups[id] for id in splits[-1].serving_groups]
+            return [world.groups[id] for id in serving_groups(splits, *splits[-1].parents)]
         return world.live_groups[1:] if self.code.shards else [world.first]
 
     def begin(self, world: "World") -> None:

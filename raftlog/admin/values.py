@@ -109,6 +109,8 @@ class DividedParent(msgspec.Struct, frozen=True, kw_only=True):
     """The result of dividing a copy of one parent's state, as a dry run of a split."""
 
     name: str
+    size: int = 0
+    """The bytes of the parent's snapshot. The children's sum is larger, because each has the copied state."""
     shards: tuple[int, ...] = ()
     sizes: tuple[int, ...] = ()
     """The bytes of each child's first snapshot, in the order of `shards`."""

@@ -13,7 +13,7 @@ from typing import Final
 from raftlog.checks.audit import Defect
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, warn_stopped_early
-from raftlog.checks.division import find_division_problem
+from raftlog.checks.division import DivisionWarning, find_division_problem
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.logs import LENGTH, MAX_STEPS, GeneratedLog, generate_log
 from raftlog.checks.generate.values import CannotGenerate
@@ -131,8 +131,13 @@ def check_machine(
         raise CheckFailed(defect.problem + reproduction) from defect.cause
     if declares_division(machine):
         logs = [each.log for each in generated] if commands is None else [CommandLog(commands, times)]
-        if division_problem := find_division_problem(machine, logs, queries):
+        division_warnings: set[str] = set()
+        if division_problem := find_division_problem(
+            machine, logs, queries, on_warning=division_warnings.add
+        ):
             raise CheckFailed(division_problem)
+        for text in sorted(division_warnings):
+            warnings.warn(text, DivisionWarning, stacklevel=2)
     # The class is deterministic. Finally, look for a command that gets slower as the state grows.
     growth_problem = ""
     if commands is None and issubclass(machine, Machine):

@@ -5,6 +5,8 @@ Three kinds of evidence show a wrong division:
 - A keyed or merged query returns another result. A class lists intended changes in `varies_with_shards`.
 - A shard still has the data of other shards' keys.
 - A recent command, repeated in its shard, stores a `ByKey` entry that belongs to another shard.
+
+A `Copied` attribute that such a command changes is only a warning: it may be a total, or a counter for each shard.
 """
 
 import math
@@ -59,6 +61,10 @@ _ADVICE: Final = (
 )
 
 
+class DivisionWarning(UserWarning):
+    """A state divides in a way that is probably not intended."""
+
+
 class DivisionReport(msgspec.Struct, frozen=True):
     """The outcome of a dry run."""
 
@@ -69,6 +75,8 @@ class DivisionReport(msgspec.Struct, frozen=True):
     """The bytes of each child's snapshot, in the order of the shards. Empty if the division failed."""
     seconds: float = 0.0
     """The processor time of the division, without the verification."""
+    size: int = 0
+    """The bytes of the parent's snapshot."""
 
 
 def dry_run_division(
@@ -91,9 +99,16 @@ def dry_run_division(
 
 
 def find_division_problem(
-    machine: type[StateMachine], logs: Iterable[CommandLog], queries: Sequence[bytes]
+    machine: type[StateMachine],
+    logs: Iterable[CommandLog],
+    queries: Sequence[bytes],
+    *,
+    on_warning: Callable[[str], None] = lambda text: None,
 ) -> str:
-    """Divide the states in the middle and at the end of each log, and return the first problem, or ""."""
+    """Divide the states in the middle and at the end of each log, and return the first problem, or "".
+
+    `on_warning` receives the warnings about `Copied` attributes, possibly several times each.
+    """
     if problem := why_not_shardable(machine) or why_not_divisible(machine):
         return problem
     children = {shard: GroupId(shard + 1) for shard in range(_CHECKED_SHARDS)}
@@ -107,14 +122,13 @@ def find_division_problem(
             ):
                 parent.apply(entry)
             with suppress(NotDivisible):  # a class may reject some of its states
-                if (
-                    problem := _DryRun(parent, children, _CHECKED_SHARDS, lambda: 0.0)
-                    .run(commands, queries)
-                    .problem
-                ):
+                dry_run = _DryRun(parent, children, _CHECKED_SHARDS, lambda: 0.0)
+                if problem := dry_run.run(commands, queries).problem:
                     return (
                         f"in a split into {_CHECKED_SHARDS} shards after {len(commands)} commands, {problem}"
                     )
+                for warning in dry_run.changed_copies.values():
+                    on_warning(warning)
     return ""
 
 
@@ -149,6 +163,12 @@ class _DryRun:
         self._clock = clock
         self._warnings: dict[str, str] = {}
         """One warning for each subject."""
+        self._varying = {
+            name for base in self._class.__mro__ for name in vars(base).get("varies_with_shards", ())
+        }
+        self._copied = [name for name in attributes_marked(self._class, Copied) if name not in self._varying]
+        self.changed_copies: dict[str, str] = {}
+        """A warning for each `Copied` attribute that a command with a key has changed."""
 
     def run(self, recent: Sequence[bytes], queries: Sequence[bytes] = ()) -> DivisionReport:
         parent, seconds = self._parent, 0.0
@@ -175,7 +195,8 @@ class _DryRun:
             )
             return DivisionReport(problem, tuple(self._warnings.values()))
         sizes = tuple(sum(map(len, states[group].pieces)) for _, group in sorted(self._children.items()))
-        return DivisionReport(problem, tuple(self._warnings.values()), sizes, seconds)
+        warnings = *self._warnings.values(), *self.changed_copies.values()
+        return DivisionReport(problem, warnings, sizes, seconds, sum(map(len, pieces)))
 
     # -- before the division
 
@@ -222,9 +243,10 @@ class _DryRun:
     ) -> Iterator[_Probe]:
         parent, machine = self._parent, self._parent.machine
         assert isinstance(machine, Machine), "only a `Machine` is divisible"
-        varying = {name for base in self._class.__mro__ for name in vars(base).get("varies_with_shards", ())}
         calls = [
-            method.call for name, method in machine_methods(type(machine)).items() if name not in varying
+            method.call
+            for name, method in machine_methods(type(machine)).items()
+            if name not in self._varying
         ]
         calls = [call for call in calls if call.is_query and (call.shard_rule or call.merge)]
         if not calls:
@@ -269,12 +291,15 @@ class _DryRun:
             yield from self._compare(probe)
         if has_hook(self._class):
             yield from self._find_leftovers(probes, [body for _, body in commands])
+        if self._copied:  # a total may count only new keys, and the children have seen these commands before
+            self._parent.reset()
+            self._repeat(self._parent, [body for _, body in commands])
 
     def _find_misplaced(self, child: Applier, shard: int, commands: Sequence[bytes]) -> Iterator[str]:
         """Repeat a shard's commands, and report the `ByKey` entries that they store under keys of other shards."""
         names = attributes_marked(self._class, ByKey) if commands else ()
         earlier = {name: set(getattr(child.machine, name, None) or ()) for name in names}
-        self._repeat(child, commands if names else ())
+        self._repeat(child, commands if names or self._copied else ())
         for name in names:
             for key in getattr(child.machine, name, None) or ():
                 if key not in earlier[name] and (own := shard_of_key(key, self._shards)) != shard:
@@ -339,12 +364,26 @@ class _DryRun:
         return applier
 
     def _repeat(self, applier: Applier, commands: Sequence[bytes]) -> None:
+        """Apply commands that have a key, and note the `Copied` attributes that they change."""
+
+        def digest(name: str) -> int:
+            return hash(repr(getattr(applier.machine, name, None)))
+
+        before = {name: digest(name) for name in self._copied if commands}
         deadline = self._clock() + _NODE_SECONDS / len(self._children)
         for body in commands:
             payload = encode_commands([Command(0, 0, 0, MACHINE, applier.versions.command_version, body)])
             applier.apply(entry_for(applier, applier.applied.index + 1, applier.log_time, payload))
             if self._clock() > deadline:
-                return
+                break
+        for name, earlier in before.items():
+            if digest(name) != earlier:
+                self.changed_copies[name] = (
+                    f"{self._class.__name__}.{name} is marked Copied, but a command with a shard key changes it, so "
+                    "the copies will drift apart, a total will count repeatedly, and ids will repeat across shards: "
+                    "remove the mark, and divide it in keep_keys. If each shard should have its own value, set "
+                    f"varies_with_shards = ({name!r},) in the class"
+                )
 
 
 def _is_shardable(machine: type[StateMachine], body: bytes) -> bool:

@@ -46,6 +46,13 @@ class Birth(msgspec.Struct, frozen=True):
     digest: int
 
 
+class ExampleRoute(msgspec.Struct, frozen=True, array_like=True):
+    """An encoded example call, and the hashes of the keys that a `shard_by` function has returned for it."""
+
+    call: bytes
+    keys: tuple[int, ...]
+
+
 class Split(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A running or finished split. The record outlives the parents, so that their clients can find the children."""
 
@@ -59,6 +66,8 @@ class Split(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: int
     spec: str
     shard_rules: tuple[tuple[str, str], ...] = ()
+    example_routes: tuple[ExampleRoute, ...] = ()
+    """What `shard_rules` cannot say about functions. Each node compares its own class with these routes."""
     cluster: ClusterId
     """The cluster that drives the split. A restored cluster must not continue an attempt of its backup."""
     keep_parents: Micros = KEEP_PARENTS
@@ -79,11 +88,6 @@ class Split(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The first parent whose children have not started, if there is one."""
         done = len(self.seals)
         return GroupId(self.first_parent + done) if done < (self.old_shards or 1) else None
-
-    @property
-    def serving_groups(self) -> list[GroupId]:
-        """The started children and the remaining parents. Each key belongs to exactly one of these groups."""
-        return list(dict.fromkeys(map(self.group_of_shard, range(self.shards))))
 
     def children_of(self, parent: GroupId) -> dict[int, GroupId]:
         """Return a parent's children by the numbers of their shards."""
@@ -131,6 +135,8 @@ class ParentReport(msgspec.Struct, frozen=True):
     """Why the sealed state cannot be divided."""
     archived: Index | None = None
     """The index after which the node keeps the log for archives, if it does."""
+    has_other_class: bool = False
+    """Whether the `obstacle` is the node's class. A node reports that even without a replica, because it routes."""
 
 
 def replacing_split(splits: Iterable[Split], group: GroupId) -> Split | None:

@@ -15,6 +15,7 @@ Encoding calls:
 - `serialization`, `values`, `invalid_defaults`: which types are allowed, and their deterministic encoding.
 - `command_catalog`: the commands that a class knows, for rolling upgrades.
 - `shard_key`, `sharding`: the shard of a key and of a call, and which classes can be sharded.
+- `key_routes`: the keys of a call in a form that two classes can compare.
 - `division`, `seal`: how a class's state divides in a split, and the seal that freezes the state meanwhile.
 - `directory`, `naming`: the state machines of a cluster and their names.
 - `ready_made`: when each method of a ready-made state machine appeared, which decides who gets a call.

@@ -536,7 +536,10 @@ class GroupManager:
             and isinstance(machine, type)
             and (first := self.listed.find(GroupId(listed.id - listed.shard)))
         ):
-            return why_keys_move(machine, dict(first.shard_rules)) or machine
+            problem = why_keys_move(machine, dict(first.shard_rules))
+            if problem and listed.birth:
+                return f"start this node with the class that the other nodes have run since the split. Here, {problem}"
+            return problem or machine
         return machine
 
     def _open(self, listed: ListedGroup, machine: MakeMachine | str) -> None:

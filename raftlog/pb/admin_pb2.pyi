@@ -834,10 +834,13 @@ class DivideParentReply(_message.Message):
     SECONDS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     seconds: _builtins.float
     problem: _builtins.str
     """why the state cannot be divided"""
+    size: _builtins.int
+    """bytes of the parent"""
     @_builtins.property
     def shards(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the children"""
@@ -857,10 +860,11 @@ class DivideParentReply(_message.Message):
         seconds: _builtins.float = ...,
         problem: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        size: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "problem", b"problem", "seconds", b"seconds", "shards", b"shards", "sizes", b"sizes", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "problem", b"problem", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

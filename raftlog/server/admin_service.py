@@ -288,10 +288,17 @@ class OperatorService:
         self, name: str, shards: int, *, replicas: int, keep_parents: Micros, dry_run: bool
     ) -> SplitStatus:
         """Begin a split, or return the existing split into this number of shards. See `SplitDriver.begin`."""
+        from raftlog.upgrade.moved_keys import example_routes  # few nodes ever need it
+
         node = self._node()
         with _translate_machine_errors():
             split = await node.splits.begin(
-                name, shards, replicas=replicas, keep_parents=keep_parents, dry_run=dry_run
+                name,
+                shards,
+                replicas=replicas,
+                keep_parents=keep_parents,
+                dry_run=dry_run,
+                routes_of=example_routes,
             )
             # A node that has forwarded the command may not have applied it yet.
             listed = node.machines.listed if dry_run else await node.machines.changeable_list()

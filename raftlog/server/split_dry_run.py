@@ -1,8 +1,6 @@
 """Divides a copy of a replica's state as a split would, while the replica keeps serving."""
 
-import asyncio
 from collections import deque
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
@@ -15,7 +13,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.node.fork import ForkFailed
 from raftlog.node.replica import Replica
-from raftlog.node.snapshots.schedule import SMALL_STATE
+from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.util.text import describe_error
@@ -23,8 +21,6 @@ from raftlog.util.text import describe_error
 _MAX_COMMANDS = 2_000
 _MAX_BYTES = 4 << 20
 """The limits on the recent commands whose keys are checked."""
-_POLL_SECONDS = 0.005
-_POLLS = 400
 
 
 async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
@@ -36,7 +32,7 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
     # Imported late, because few nodes ever need the checks. A fork must not import.
     from raftlog.checks.division import dry_run_division
 
-    context, applier, forker = parent.context, parent.applier, parent.context.copies
+    context, applier = parent.context, parent.applier
     name, recent = context.wal.listed.name_of(parent.group) or split.name, await _recent_commands(parent)
 
     def divide(copy: Applier) -> DividedParent:
@@ -47,45 +43,28 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
         return DividedParent(
             name=name,
             shards=tuple(children),
+            size=report.size,
             sizes=report.sizes,
             seconds=report.seconds,
             problem=report.problem,
             warnings=report.warnings,
         )
 
-    def can_copy() -> bool:
-        return parent.apply_queue.can_capture and not (
-            parent.has_ended or parent.query_refusal() or parent.quarantine or applier.seal
-        )
-
-    if (
-        forker is not None
-        and forker.is_available
-        and parent.size > SMALL_STATE
-        and await _wait_until(lambda: can_copy() and not context.runs_state_machine_code)
-    ):
-        try:
-            encoded = await forker.begin(lambda: msgspec.msgpack.encode(divide(applier)), urgent=True)
-        except ForkFailed as error:
-            raise CallRefused(Code.FAILED_PRECONDITION, f"{error}: check the node's free memory") from None
-        return msgspec.msgpack.decode(encoded, type=DividedParent)
-    if not await _wait_until(can_copy):
-        raise CallRefused(Code.UNAVAILABLE, f"the state of {name} cannot be read now: see `raftlog status`")
+    copier = StateCopier(parent, lambda: applier.seal is None)
     try:
-        copy = Applier(applier.class_versions.make, group=parent.group)
-        pieces = await context.offload.run(partial(list[bytes], applier.write(applier.capture())))
-        await context.offload.run(partial(copy.restore, pieces))
-        return await context.offload.run(partial(divide, copy))
+        encoded = await copier.run_in_fork(lambda: msgspec.msgpack.encode(divide(applier)))
+    except ForkFailed as error:
+        raise CallRefused(Code.FAILED_PRECONDITION, f"{error}: check the node's free memory") from None
+    if encoded is not None:
+        return msgspec.msgpack.decode(encoded, type=DividedParent)
+    try:
+        if (pieces := await copier.serialize()) is not None:
+            copy = Applier(applier.class_versions.make, group=parent.group)
+            await context.offload.run(partial(copy.restore, pieces))
+            return await context.offload.run(partial(divide, copy))
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
         return DividedParent(name=name, problem=describe_error(error))
-
-
-async def _wait_until(condition: Callable[[], bool]) -> bool:
-    for _ in range(_POLLS):
-        if condition():
-            return True
-        await asyncio.sleep(_POLL_SECONDS)
-    return False
+    raise CallRefused(Code.UNAVAILABLE, f"the state of {name} cannot be read now: see `raftlog status`")
 
 
 async def _recent_commands(parent: Replica) -> list[bytes]:

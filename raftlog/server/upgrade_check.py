@@ -17,6 +17,7 @@ from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import Versions
+from raftlog.machine.key_routes import why_routes_differ
 from raftlog.machine.sharding import shard_rules, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
@@ -81,6 +82,7 @@ class UpgradeChecks:
         """The loaded classes, by first group. When a replica arrives, the files may already have the next version."""
         self._since_at_start: dict[GroupId, int | None] = {}
         """The `Holder.since` of the replicas that the node started with. Later replicas have no past to compare."""
+        self._wal: Wal | None = None
 
     async def compare(self, wal: Wal) -> None:
         """Check every changed class. A class that fails to load is skipped; the node runs without it.
@@ -88,6 +90,7 @@ class UpgradeChecks:
         Raises:
             CannotServe: a class behaves differently from its predecessor, or is older than its group requires.
         """
+        self._wal = wal
         for listed in wal.listed.groups:
             with suppress(BadMachine):
                 if listed.id in wal.groups():
@@ -150,9 +153,10 @@ class UpgradeChecks:
         """Load the class of an additional group, and store its sources if the group is about to run here.
 
         Raises:
-            BadMachine: the class cannot be loaded, or it has changed and was not checked at startup.
+            BadMachine: the class cannot be loaded, has changed and was not checked at startup, or does not fit a split.
         """
         machine, sources = self._class_of(listed)
+        self._compare_with_split(listed, machine, sources)
         if not listed.shard and (routing := self._routing_check(listed, sources)) is not None:
             if listed.id not in self._machines and routing.is_needed:
                 raise BadMachine(_NOT_CHECKED)
@@ -167,6 +171,26 @@ class UpgradeChecks:
             raise BadMachine(_NOT_CHECKED)
         check.store_sources()
         return machine
+
+    def _compare_with_split(
+        self, listed: ListedGroup, machine: type[StateMachine], sources: SourceStore
+    ) -> None:
+        """Check the first class by which this node routes to a split's children. Raises BadMachine.
+
+        The node has no earlier class to compare with, and may have been down while the others compared theirs.
+        """
+        if listed.birth is None or self._wal is None or not self._options.check_seconds:
+            return
+        first = _first_group(listed)
+        routing = self._routing_check(listed, sources)
+        if routing is None or routing.is_accepted or not sources.for_routing(first).is_first:
+            return
+        for split in self._wal.listed.splits:
+            if split.first_child == first and (difference := why_routes_differ(machine, split)):
+                raise BadMachine(
+                    f"{difference}, so calls could miss their data: start this node with the class of the other "
+                    f"nodes. If they already run this class, start it with --accept-code {routing.codes}"
+                )
 
     def remove_ended(self, listed: GroupList) -> None:
         """Delete the stored sources of removed state machines, and of replicas that have moved away."""

@@ -14,9 +14,11 @@ from uuid import UUID
 
 import msgspec
 
+from raftlog.core.split import ExampleRoute
+from raftlog.machine.key_routes import ANY_SHARDS, Route, route_of
 from raftlog.machine.serialization import split_call
-from raftlog.upgrade.key_routes import ANY_SHARDS, Route
-from raftlog.upgrade.schema import MethodSchema, Schema, TypeSchema
+from raftlog.machine.state_machine import StateMachine
+from raftlog.upgrade.schema import MethodSchema, Schema, TypeSchema, schema_of
 
 _MAX_CALLS = 400
 """The max number of calls that are made up for one method from recorded arguments, and again from the state."""
@@ -89,6 +91,20 @@ def find_moved_key(old: Router, new: Router, samples: KeySamples) -> str:
         if has_moved:
             return _describe(new.schema().name, probe, was, now, samples)
     return ""
+
+
+def example_routes(machine: type[StateMachine]) -> tuple[ExampleRoute, ...]:
+    """Return the keys of example calls of each method whose `shard_by` is a function, for a split to record."""
+    calls = (
+        _encode(method, arguments)
+        for method in schema_of(machine).calls.values()
+        if method.key_paths is not None and not method.key_paths
+        for arguments in _Values(()).calls_of(method)
+    )
+    routes = {call: route_of(machine, call) for call in calls}
+    return tuple(
+        ExampleRoute(call, tuple(sorted(route.keys))) for call, route in routes.items() if route.keys
+    )
 
 
 def _has_moved(was: Route, now: Route, ran_in: set[int], shards: int) -> bool:

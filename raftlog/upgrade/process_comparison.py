@@ -22,6 +22,7 @@ import msgspec
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import FIRST_RELEASE, Versions
+from raftlog.machine.key_routes import Route
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.node.replay.file_readers import UnusableFile, read_snapshot
 from raftlog.node.replay.job import MachineSpec
@@ -29,7 +30,6 @@ from raftlog.node.results.expected_results import Mismatch
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.comparison import Comparison, without_failing
-from raftlog.upgrade.key_routes import Route
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
 from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced

@@ -21,6 +21,7 @@ from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Emitted, Event
 from raftlog.machine.invalid_defaults import lenient_decoder
+from raftlog.machine.key_routes import Route, keys_in_state, route_of
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
@@ -37,7 +38,6 @@ from raftlog.upgrade.flatten import (
     pending_timers,
     state_leaves,
 )
-from raftlog.upgrade.key_routes import Route, keys_in_state, route_of
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util.text import describe_error
 

@@ -101,6 +101,11 @@ class SourceStore:
         folders = _by_age(self._folder)
         return folders[-1] if folders and self.name and not self._has_run() else None
 
+    @property
+    def is_first(self) -> bool:
+        """Whether the current class has sources, and no class is stored yet."""
+        return bool(self.name) and not _by_age(self._folder)
+
     def _has_run(self) -> bool:
         index = self._read_index()
         if index is not None and index.have_run:

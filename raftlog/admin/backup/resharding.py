@@ -35,6 +35,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.node.splitting import steps
 from raftlog.node.splitting.driver import why_not_multiple
 from raftlog.storage.snapshots import Manifest, SnapshotId
+from raftlog.upgrade.moved_keys import example_routes
 from raftlog.util.text import describe_error
 
 
@@ -148,6 +149,7 @@ def _begin(
         replicas=DEFAULT_REPLICAS,
         spec=spec_of_class(machine) if first is None else first.spec,
         shard_rules=tuple(sorted(shard_rules(machine).items())),
+        example_routes=example_routes(machine),
         cluster=contents.header.cluster,
     )
     return steps.begin(listed, split)

@@ -41,7 +41,7 @@ def turn_into_child(parent: Applier, listed: GroupList, child: GroupId) -> None:
     assert split is not None, f"group {parent.group} has no children"
     division = Division(split.children_of(parent.group), split.shards)
     try:
-        next(division.of_copy(parent, [child - split.first_child]))
+        division.reduce_to(parent, child - split.first_child)
     except Exception as error:
         raise NotDivisible(
             f"{listed.name_of(child)} cannot be built from its parent: {describe_error(error)}"

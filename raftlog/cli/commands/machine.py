@@ -219,7 +219,7 @@ def _describe_plan(plan: SplitPlan) -> Iterator[object]:
     for parent in plan.parents:
         names = [shard_name(status.name, shard) for shard in parent.shards]
         children = ", ".join(names if len(names) <= 4 else [*names[:2], "...", names[-1]])
-        cells = parent.name, format_size(sum(parent.sizes)), format_size(max(parent.sizes)), children
+        cells = parent.name, format_size(parent.size), format_size(max(parent.sizes)), children
         table.add_row(*(Text(printable(cell)) for cell in cells))
     yield table
     yield f"{status.name} will have {status.shards} shards; replicas of each: {status.replicas}"

@@ -53,6 +53,20 @@ class Division:
 
     def of_copy(self, copy: Applier, part: Sequence[int]) -> Iterator[ChildState]:
         """Yield the children in one of the `parts`. This destroys the copy's state."""
+        if (rest := self._keep(copy, part)) is not None:
+            yield from rest.of_snapshot(copy, list(copy.write(copy.capture())))
+        else:
+            yield ChildState(copy.group, copy.digest, list(copy.write(copy.capture())))
+
+    def reduce_to(self, copy: Applier, shard: int) -> None:
+        """Turn a copy into one child, in the same rounds as `of_copy`, because a hook's result may depend on them."""
+        if (rest := self._keep(copy, next(part for part in self.parts if shard in part))) is not None:
+            copy.restore(list(copy.write(copy.capture())))
+            rest.reduce_to(copy, shard)
+
+    def _keep(self, copy: Applier, part: Sequence[int]) -> "Division | None":
+        """Reduce a copy to one of the `parts`. Return the next round, or None if the copy is now a child."""
+        assert list(part) in self.parts, f"{part} is not among {self.parts}"
         if copy.outbox.has_events:
             raise NotDivisible(
                 "its handlers have unhandled events: let them finish (`raftlog handlers list`)"
@@ -61,11 +75,9 @@ class Division:
         copy.run_isolated(keep_keys, copy.machine, Owns(part, self._children, self._shards))
         copy.timers.keep(partial(self._keeps_timer, copy, set(part)))
         if len(part) > 1:
-            rest = Division({shard: self._children[shard] for shard in part}, self._shards)
-            yield from rest.of_snapshot(copy, list(copy.write(copy.capture())))
-        else:
-            copy.digest = state_digest(copy, in_parts=False)().digest
-            yield ChildState(copy.group, copy.digest, list(copy.write(copy.capture())))
+            return Division({shard: self._children[shard] for shard in part}, self._shards)
+        copy.digest = state_digest(copy, in_parts=False)().digest
+        return None
 
     def _keeps_timer(self, copy: Applier, part: set[int], timer: Timer) -> bool:
         try:

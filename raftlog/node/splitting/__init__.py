@@ -4,4 +4,5 @@
 - `driver`: decides each step on the leader of group 0, and serves operators.
 - `follower`: seals this node's parents as the list demands, and reports on them.
 - `builder`: writes the first snapshots of a sealed parent's children.
+- `state_copier`: forks or serializes a parent's state, for the builder and for dry runs.
 """

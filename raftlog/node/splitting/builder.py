@@ -20,13 +20,10 @@ from raftlog.machine.seal import Seal
 from raftlog.node.fork import ForkFailed
 from raftlog.node.group_manager import GroupManager
 from raftlog.node.replica import Replica
-from raftlog.node.snapshots.schedule import SMALL_STATE
+from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.storage import DiskError
 from raftlog.util.text import describe_error
 
-_POLL_SECONDS = 0.005
-_FORK_POLLS = 400
-"""How long a fork waits for the commands of other groups to end, before the state is captured instead."""
 _RETRY_SECONDS = 1.0
 
 
@@ -89,19 +86,21 @@ class ChildBuilder:
                 self.failure = describe_error(error)
 
     async def _divide(self) -> AsyncIterator[ChildState]:
-        applier, context, forker = self._parent.applier, self._context, self._context.copies
-        if forker is not None and forker.is_available and self._parent.size > SMALL_STATE:
-            # One fork at a time, because each ends up with its own copy of most of the state.
-            for part in self._division.parts:
-                if not await self._wait_for_fork():
-                    break
-                encoded = await forker.begin(partial(self._divide_in_fork, part), urgent=True)
-                for child in msgspec.msgpack.decode(encoded, type=list[ChildState]):
-                    yield child
-            else:
-                return
-        await self._wait_for_state()
-        pieces = await context.offload.run(partial(list[bytes], applier.write(applier.capture())))
+        """Yield the children. Stop early if the state is unreadable, so that `run` tries again."""
+        applier, context = self._parent.applier, self._context
+        copier = StateCopier(self._parent, self._has_sealed_state)
+        if not await copier.wait_until_readable():
+            return
+        # One fork at a time, because each ends up with its own copy of most of the state.
+        for part in self._division.parts:
+            if (encoded := await copier.run_in_fork(partial(self._divide_in_fork, part))) is None:
+                break
+            for child in msgspec.msgpack.decode(encoded, type=list[ChildState]):
+                yield child
+        else:
+            return
+        if (pieces := await copier.serialize()) is None:
+            return
         children = self._division.of_snapshot(applier, pieces)
         while (next_child := await context.offload.run(partial(next, children, None))) is not None:
             yield next_child
@@ -109,27 +108,12 @@ class ChildBuilder:
     def _divide_in_fork(self, part: list[int]) -> bytes:
         return msgspec.msgpack.encode(list(self._division.of_copy(self._parent.applier, part)))
 
-    async def _wait_for_fork(self) -> bool:
-        for _ in range(_FORK_POLLS):
-            await self._wait_for_state()
-            if not self._context.runs_state_machine_code:
-                return True
-            await asyncio.sleep(_POLL_SECONDS)
-        return False
-
-    async def _wait_for_state(self) -> None:
-        """Wait until the sealed state may be read. It may have been replaced by a snapshot, or found to be wrong."""
-        parent = self._parent
-        while self.is_current:
-            if parent.apply_queue.can_capture and not parent.query_refusal() and not parent.quarantine:
-                if (
-                    (seal := parent.applier.seal) is not None
-                    and seal.at == self._seal.at
-                    and not seal.is_released
-                ):
-                    return
-            await asyncio.sleep(_POLL_SECONDS)
-        raise _AttemptEnded
+    def _has_sealed_state(self) -> bool:
+        """Return False if a snapshot has replaced the sealed state. Raises _AttemptEnded."""
+        if not self.is_current:
+            raise _AttemptEnded
+        seal = self._parent.applier.seal
+        return seal is not None and seal.at == self._seal.at and not seal.is_released
 
     async def _store(self, child: ChildState) -> None:
         applier, snapshots = self._parent.applier, self._context.wal.snapshots

@@ -21,6 +21,7 @@ from raftlog.core.split import (
     KEEP_PARENTS,
     Attempt,
     BuiltChildren,
+    ExampleRoute,
     ParentReport,
     Split,
     public_name,
@@ -33,6 +34,7 @@ from raftlog.machine.groups import Groups, ListRevision, MachineNotChanged
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.placement.placer import Placer
 from raftlog.node.placement.planner import ClusterState, place_new_groups
@@ -46,6 +48,8 @@ ATTEMPT_TIMEOUTS = 20
 """Election timeouts after which an attempt is withdrawn. Each megabyte of the parent adds a second."""
 _RETRY_TIMEOUTS = 5
 """Election timeouts between a withdrawn attempt and the next. Each further failure doubles the time, up to 64 times."""
+_REPORT_TIMEOUTS = 3
+"""Election timeouts for which the first parent waits until all running nodes have reported on their classes."""
 _QUIET_TIMEOUTS = 5
 """Election timeouts for which a step may wait before the reason is recorded for operators."""
 
@@ -90,12 +94,14 @@ class SplitDriver:
         replicas: int = 0,
         keep_parents: Micros = KEEP_PARENTS,
         dry_run: bool = False,
+        routes_of: Callable[[type[StateMachine]], tuple[ExampleRoute, ...]] = lambda machine: (),
     ) -> Split:
         """Begin to split a state machine, and return the split. The call is idempotent.
 
         Args:
             replicas: the number of replicas of each shard, if the state machine is not placed yet. The default is 3.
             dry_run: only return the split that would begin.
+            routes_of: returns the `Split.example_routes` of a class.
 
         Raises:
             MachineNotChanged: the state machine cannot be split.
@@ -121,7 +127,10 @@ class SplitDriver:
             )
         machine = unwrapped_class(machine)
         if reason := why_not_shardable(machine) or why_not_divisible(machine):
-            raise MachineNotChanged(reason)
+            node = self._placer.cluster_state(listed).name_of(self._raft.state.node)
+            raise MachineNotChanged(
+                f"{reason}. If you have changed the class already, restart {node}, which runs the old one"
+            )
         if not first.shards and getattr(machine, "tcp_front_end", None):
             raise MachineNotChanged(
                 f"{name} has a tcp_front_end, which serves no sharded state machine: remove it from the class first"
@@ -135,6 +144,7 @@ class SplitDriver:
             replicas=self._check_replicas(listed, first, shards, replicas),
             spec=first.spec or spec_of_class(machine),
             shard_rules=tuple(sorted(shard_rules(machine).items())),
+            example_routes=routes_of(machine),
             cluster=self._node.cluster_id,
             keep_parents=keep_parents,
         )
@@ -259,6 +269,13 @@ class SplitDriver:
         )
         if progress.served < rest * self._timeout:
             return
+        # A majority may be ready before a node with another class has reported on the split.
+        lacks_report = any(
+            id not in self._placer.reports or (cluster.is_up(id) and node.list_changes < listed.changes)
+            for id, node in cluster.nodes.items()
+        )
+        if lacks_report and not split.seals and progress.served < _REPORT_TIMEOUTS * self._timeout:
+            return
         nodes = self._choose_builders(cluster, split, parent)
         members = Membership.of_voters([member for member in self._placer.members if member.id in nodes])
         begun = steps.update(listed, split, attempt=Attempt(listed.changes + 1, members), problem="")
@@ -267,6 +284,11 @@ class SplitDriver:
     def _choose_builders(self, cluster: ClusterState, split: Split, parent: GroupId) -> set[NodeId]:
         """Return the first nodes of a parent's children. Raises _Waiting unless a majority of them is ready."""
         name, reports = cluster.listed.name_of(parent), self._reports_of(parent, cluster.is_up)
+        if others := {node for node, report in reports.items() if report.has_other_class}:
+            raise _Waiting(
+                f"not all nodes run the class that began the split ({_describe(cluster, others, reports)}): "
+                "restart them with that class"
+            )
         ready = {node for node, report in reports.items() if not report.obstacle}
         if (placement := cluster.listed.placement_of(parent)) is not None:
             nodes = set(placement.nodes)

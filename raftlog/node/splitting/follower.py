@@ -7,7 +7,11 @@ from collections.abc import Callable, Iterator, Mapping
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import Attempt, ParentReport, Split, replacing_split
+from raftlog.machine.division import unwrapped_class, why_not_divisible
+from raftlog.machine.key_routes import why_routes_differ
 from raftlog.machine.seal import Seal, SealAction, SealChange
+from raftlog.machine.sharding import why_keys_move, why_not_shardable
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.builder import ChildBuilder
@@ -37,6 +41,8 @@ class SplitFollower:
         self._announce = announce
         self._state = replicas[META_GROUP].raft.state
         self._builders: dict[GroupId, ChildBuilder] = {}
+        self._class_obstacles: dict[tuple[GroupId, GroupId], str] = {}
+        """The cached `_why_other_class`, by the split's first child and the parent."""
         self._proposing: set[GroupId] = set()
         self._campaigns = Counter[GroupId]()
         self._is_running = False
@@ -54,9 +60,11 @@ class SplitFollower:
             if split.finished_at:
                 for parent in filter(self._replicas.__contains__, split.parents):
                     yield ParentReport(parent, archived=self._node.archived(parent))
-            elif (group := split.next_parent) is not None and (
-                replica := self._replicas.get(group)
-            ) is not None:
+            elif (group := split.next_parent) is None:
+                continue
+            elif obstacle := self._class_obstacle(split, group):
+                yield ParentReport(group, obstacle=obstacle, has_other_class=True)
+            elif (replica := self._replicas.get(group)) is not None:
                 if (builder := self._builders.get(group)) is None:
                     yield ParentReport(group, replica.size, self._obstacle(replica))
                 else:
@@ -64,6 +72,12 @@ class SplitFollower:
                     yield ParentReport(
                         group, replica.size, builder.obstacle, number, builder.built, builder.failure
                     )
+
+    def _class_obstacle(self, split: Split, parent: GroupId) -> str:
+        key = split.first_child, parent
+        if key not in self._class_obstacles and (machine := self._machines.class_of(parent)) is not None:
+            self._class_obstacles[key] = _why_other_class(unwrapped_class(machine), split)
+        return self._class_obstacles.get(key, "")
 
     def _obstacle(self, replica: Replica) -> str:
         if reason := replica.health.why_not_counted:
@@ -120,6 +134,8 @@ class SplitFollower:
         replica = self._replicas.get(parent)
         if replica is None or parent in self._builders or self._state.node not in attempt.membership.voters:
             return
+        if self._class_obstacle(split, parent):  # this node has restarted since the attempt began
+            return
         seal = replica.applier.seal
         if seal is not None and (seal.cluster, seal.attempt) == (split.cluster, attempt.number):
             self._builders[parent] = ChildBuilder(replica, self._machines, split, attempt, seal)
@@ -138,6 +154,16 @@ class SplitFollower:
             self._campaigns[child.id] += 1
             replica.raft.campaign(self._node.clock.monotonic())
             replica.context.schedule_full_run()
+
+
+def _why_other_class(machine: type[StateMachine], split: Split) -> str:
+    """Return why a node with this class cannot build or run a split's children, or ""."""
+    if why_not_shardable(machine) or why_keys_move(machine, dict(split.shard_rules)):
+        return "its shard_by is missing or different"
+    if why_not_divisible(machine):
+        return "its marks or keep_keys do not cover the state"
+    # Once children run, the upgrade check decides, which knows real keys and accepts more changes.
+    return "" if split.seals else why_routes_differ(machine, split)
 
 
 def _has_open_seal(listed: GroupList, replica: Replica) -> bool:

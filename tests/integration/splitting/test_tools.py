@@ -41,6 +41,7 @@ async def test_a_split_survives_its_leader_and_leaves_no_warning(world):
     await visit(world)
     plan = await plan_split(members, "Visits", 2)
     assert [(each.name, each.shards, len(each.sizes)) for each in plan.parents] == [("visits", (0, 1), 2)]
+    assert max(plan.parents[0].sizes) < plan.parents[0].size < sum(plan.parents[0].sizes)
     assert not group_list(world).splits
     await run_split(members, plan)
 

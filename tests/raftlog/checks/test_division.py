@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import ByKey, CheckFailed, Context, Copied, Machine, check_machine, command, encode_call, query
 from raftlog.checks.command_log import CommandLog
-from raftlog.checks.division import dry_run_division, find_division_problem
+from raftlog.checks.division import DivisionWarning, dry_run_division, find_division_problem
 from raftlog.checks.generate.logs import generate_log
 from raftlog.machine.applying.applier import Applier
 from statemachines.kv import KeyValue
@@ -24,6 +24,7 @@ class Shop(Machine):
     orders: dict[int, Order]
     last_id: Annotated[int, Copied] = 0
     sales: int = 0
+    varies_with_shards = ("last_id",)
 
     def __init__(self) -> None:
         self.spent, self.prices, self.orders = {}, {}, {}
@@ -178,3 +179,23 @@ def test_check_machine_divides_generated_states():
 @pytest.mark.parametrize("machine", [Shop, KeyValue])
 def test_generated_states_of_correct_classes_pass(machine):
     assert find_division_problem(machine, [generate_log(machine, seed).log for seed in "ab"], ()) == ""
+
+
+class Club(Machine):
+    members: Annotated[set[str], ByKey]
+    total: Annotated[int, Copied] = 0
+
+    def __init__(self) -> None:
+        self.members = set()
+
+    @command(shard_by="user")
+    def join(self, user: str) -> None:
+        self.total += user not in self.members
+        self.members.add(user)
+
+
+def test_a_copied_total_that_no_query_reads_causes_a_warning():
+    commands = [encode_call(Club.join, "ada")]
+    assert "Club.total is marked Copied" in dry_run(Club, commands).warnings[-1]
+    with pytest.warns(DivisionWarning, match=r"Club\.total is marked Copied"):
+        check_machine(Club, commands, hash_seeds=())

@@ -7,6 +7,8 @@ import pytest
 
 from raftlog import ByKey, Copied, Machine, Owns, check_upgrade, command, encode_call
 from raftlog.checks.replay import encoded_state
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.children import Division
 from raftlog.machine.division import declares_division, keep_keys, why_not_divisible
 from raftlog.machine.typed_machine import machine_methods
 from statemachines.kv import KeyValue
@@ -106,3 +108,16 @@ def test_a_command_with_the_name_of_the_hook_stays_a_command():
     assert not declares_division(Ring)
     assert "mark 'keys'" in why_not_divisible(Both)
     assert machine_methods(Both)["keep_keys"] is Ring.keep_keys
+
+
+def test_a_child_that_is_built_alone_equals_the_child_of_a_whole_division():
+    class Rounds(Machine):
+        history: str = ""
+
+        def keep_keys(self, owns) -> None:
+            self.history += f"{owns.is_first} {list(filter(owns, range(40)))}"
+
+    parent, division = Applier(Rounds), Division({shard: shard + 1 for shard in range(18)}, 18)
+    for child in division.of_snapshot(parent, list(parent.write(parent.capture()))):
+        division.reduce_to(alone := Applier(Rounds), child.group - 1)
+        assert (alone.digest, list(alone.write(alone.capture()))) == (child.digest, child.pieces)

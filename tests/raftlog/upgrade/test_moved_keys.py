@@ -9,7 +9,7 @@ import pytest
 
 from raftlog import CheckFailed, Machine, check_upgrade, command, encode_call, query, shard_of_key
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.upgrade.key_routes import keys_in_state
+from raftlog.machine.key_routes import keys_in_state
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.replay import Replayer
 

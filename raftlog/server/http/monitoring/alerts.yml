@@ -258,6 +258,16 @@ groups:
           summary: "{{ $value }} placed groups of {{ $labels.job }} are short of replicas."
           description: "`raftlog placement` names them, and says what delays their repair."
 
+      # Each new attempt clears the gauge for a while, which must not restart the 15 minutes.
+      - alert: RaftlogSplitStalled
+        expr: max by (job, name) (max_over_time(raftlog_split_stalled[5m])) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The split of {{ $labels.name }} in {{ $labels.job }} makes no progress."
+          description: "`raftlog status` says what the split waits for; see `raftlog docs splitting`."
+
       - alert: RaftlogInternalErrors
         expr: sum by (job, instance) (increase(raftlog_internal_errors_total[15m])) > 0
         labels:

@@ -220,6 +220,16 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftlogShortOfReplicas"}', value: 1}
 
+  - name: a split fails again and again
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_split_stalled{job="raftlog", instance="n1", name="carts"}', values: '1x7 0 1x12'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="RaftlogSplitStalled"}', value: 1}
+
   - name: a replica never catches up in one cluster, and a node is down in another
     interval: 1m
     input_series:

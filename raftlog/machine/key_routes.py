@@ -1,4 +1,4 @@
-"""Finds where one version of a class sends calls, and which keys its state holds. `moved_keys` compares the results."""
+"""Finds where one version of a class sends calls, and which keys its state holds. Upgrades and splits use both."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -12,6 +12,7 @@ from uuid import UUID
 import msgspec
 from msgspec import inspect as types
 
+from raftlog.core.split import Split
 from raftlog.machine.method import Call
 from raftlog.machine.serialization import USER_ERRORS, split_call
 from raftlog.machine.shard_key import NotShardable, shard_of_key
@@ -51,6 +52,20 @@ def route_of(machine: type[StateMachine], body: bytes) -> Route:
     except USER_ERRORS:
         return Route(is_unreadable=True)
     return Route(texts, is_exempt=not texts and call.merge is not None)
+
+
+def why_routes_differ(machine: type[StateMachine], split: Split) -> str:
+    """Describe an example call that a class sends elsewhere than the class that began a split, or return ""."""
+    for example in split.example_routes:
+        route = route_of(machine, example.call)
+        # One common key is enough, because a call runs only if all its keys are in one shard.
+        if not (route.is_exempt or route.is_unreadable) and route.keys.keys().isdisjoint(example.keys):
+            name, *arguments = split_call(example.call)
+            return (
+                f"the example call {machine.name}.{name}({', '.join(map(repr, arguments)):.120}) has another shard "
+                "key than in the class that began the split"
+            )
+    return ""
 
 
 def _arguments(call: Call, body: bytes) -> Any:
