@@ -5,7 +5,8 @@ from collections.abc import Sequence
 from raftlog.core.ids import GroupId
 from raftlog.core.split import Split, replacing_split
 from raftlog.machine.method import Call
-from raftlog.machine.result import Kind, refusal
+from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.seal import SEALED
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import shard_of
 
@@ -15,6 +16,11 @@ WAS_SPLIT = refusal(
     "one of its present shards",
 )
 """The final result of a call that is bound to a parent. Nodes compare the text, so it must never change."""
+
+
+def is_rejected_by_split(result: Result) -> bool:
+    """Return whether a call has had no effect because its group is being split, or was split."""
+    return result.kind is Kind.FAILED and result in (SEALED, WAS_SPLIT)
 
 
 def serving_groups(splits: Sequence[Split], *groups: GroupId) -> list[GroupId]:

@@ -1,13 +1,16 @@
 """Warns when a node's memory runs out, and lowers default quotas that the memory could not hold."""
 
 import asyncio
+from functools import partial
 
 from raftlog.core.entry import Command
 from raftlog.machine.calls import encode_call, version_of
 from raftlog.machine.protocols import HasQuota
+from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.server.context import ServerContext
+from raftlog.util.event_loop import future_of_callback
 from raftlog.util.units import format_size
 
 _POLL_SECONDS = 0.25
@@ -48,7 +51,7 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
         budget = int(_QUOTA_SHARE * use.limit)
         if 2 * min(used, use.used) < budget or sum(usage.limit for usage in usages.values()) <= budget:
             continue
-        room, results = max(0, budget - used) // len(usages), []
+        room, results = max(0, budget - used) // len(usages), list[asyncio.Future[Result]]()
         for group, usage in usages.items():
             machine = node.replica(group).applier.machine
             if (
@@ -58,8 +61,7 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
             ):
                 method = type(machine).lower_default_quota
                 body = encode_call(method, usage.used + room)
-                results.append(
-                    context.dispatcher.submit(group, Command(0, 0, 0, MACHINE, version_of(method), body))
-                )
+                command = Command(0, 0, 0, MACHINE, version_of(method), body)
+                results.append(future_of_callback(partial(context.dispatcher.submit, group, command)))
         if results:
             await asyncio.wait(results, timeout=_COMMAND_SECONDS)

@@ -240,9 +240,14 @@ class ProposalQueue:
 
     def _may_be_misrouted(self, forward: Forward, commands: Sequence[Command]) -> bool:
         """Return whether the commands may be meant for another group, which the forwarding node did not know of."""
-        if forward.knows_groups or self._group != META_GROUP or not self._knows_groups:
+        if forward.knows_groups or self._group != META_GROUP:
             return False
-        return any(command.machine != GROUPS for command in commands)
+        # The shards of the first state machine do not count: group 0 has their keys until its seal rejects commands.
+        has_other_machines = any(
+            listed.removed_names or not all(group.is_first for group in listed.groups)
+            for listed in (self._context.wal.listed, self._applier.group_list)
+        )
+        return has_other_machines and any(command.machine != GROUPS for command in commands)
 
     @property
     def _knows_groups(self) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, S
 from contextlib import AbstractAsyncContextManager, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Never, ParamSpec, TypeVar
+from typing import Any, Never, ParamSpec, TypeVar
 
 import msgspec
 
@@ -18,6 +18,7 @@ from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, enco
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.split_routing import is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.node import Node
 from raftlog.node.remote_view import ReplicaView, read_events
@@ -34,6 +35,7 @@ from raftlog.util.event_loop import future_of_callback
 
 P = ParamSpec("P")
 R = TypeVar("R")
+_FollowSplit = Callable[[], Awaitable[Result]]
 
 CURRENT_PERMIT: ContextVar[Permit | None] = ContextVar("client of a front end", default=None)
 """The permit of the connection that the current task serves. None allows every call."""
@@ -386,27 +388,27 @@ class OwnNode:
             return _raise(
                 error if isinstance(error, CallForbidden) else CallFailed(error.method, error.refusal)
             )
-        if node.machines.listed.splits and (request := self._request_of_parent(node, method, body)):
-            return _decode_answer(method, self._placed.run_in_order(partial(self._follow_split, request)))
+        # A node may learn of a split only from a call's result, so every path must be able to follow the split.
+        follow_split, splits = partial(self._follow_split, node, method, body), node.machines.listed.splits
+        if node.is_sealed(self._group) or (splits and any(self._group in split.parents for split in splits)):
+            return _decode_answer(method, self._placed.run_in_order(follow_split))
         if is_query(method):
             if local and node.applied(self._group) >= dispatcher.front_end_writes.get(self._group, 0):
-                return _decode_answer(method, node.query(self._group, MACHINE, body))
-            return self._query_later(method, body, is_local=local is not None)
+                return _decode_answer(method, node.query(self._group, MACHINE, body), follow_split)
+            return self._query_later(method, body, follow_split, is_local=local is not None)
         command = Command(0, 0, 0, MACHINE, version_of(method), body)
         if local and not self._placed.pending_commands:
-            return self._finish_write(method, node, dispatcher.submit(self._group, command))
-        return _decode_answer(method, self._placed.submit(command, self._record_write))
+            submit = partial(dispatcher.submit, self._group, command)
+            return self._finish_write(method, node, self._placed.submit_locally(submit, follow_split))
+        return _decode_answer(method, self._placed.submit(command, self._record_write, follow_split))
 
-    def _request_of_parent(self, node: Node, method: Method[..., P, R], body: bytes) -> Request | None:
-        """Return an authorized call as a request for the dispatcher, if this group is the parent in a split."""
-        is_parent = any(self._group in split.parents for split in node.machines.listed.splits)
-        if not is_parent or (kind := self.machine_class) is None:
-            return None
+    async def _follow_split(self, node: Node, method: Method[..., ..., Any], body: bytes) -> Result:
+        """Run an authorized call through the dispatcher, which waits for a sealed group and finds its children."""
+        if (kind := self.machine_class) is None:
+            return node.no_group_reply(self._group)
         machine = RunningMachine(self._group, self.machine_name, kind)
         level = Level.LINEARIZABLE if is_query(method) else None
-        return Request(machine=machine, body=body, level=level, permit=None, version=version_of(method))
-
-    async def _follow_split(self, request: Request) -> Result:
+        request = Request(machine=machine, body=body, level=level, permit=None, version=version_of(method))
         try:
             return (await self._context.dispatcher.run(request)).result
         except CALL_FAILURES as error:
@@ -423,12 +425,14 @@ class OwnNode:
         writes = self._context.dispatcher.front_end_writes
         writes[self._group] = max(index, writes.get(self._group, 0))
 
-    async def _query_later(self, method: Method[..., P, R], body: bytes, *, is_local: bool) -> R:
+    async def _query_later(
+        self, method: Method[..., P, R], body: bytes, follow_split: _FollowSplit, *, is_local: bool
+    ) -> R:
         if not is_local:
-            return decode_result(method, await self._placed.query(MACHINE, body))
+            return await _decode_answer(method, self._placed.query(MACHINE, body), follow_split)
         dispatcher = self._context.dispatcher
         level = Level.at_least(dispatcher.front_end_writes[self._group])
-        return decode_result(method, await dispatcher.query(self._group, level, body))
+        return await _decode_answer(method, dispatcher.query(self._group, level, body), follow_split)
 
     async def catch_up(self, group: int) -> None:
         """Wait until local queries reflect every command that any node has acknowledged so far.
@@ -486,5 +490,10 @@ async def _raise(error: Exception) -> Never:
         del error  # else the error and this frame form a cycle, which keeps the caller's request
 
 
-async def _decode_answer(method: Method[..., P, R], result: Result | Awaitable[Result]) -> R:
-    return decode_result(method, result if isinstance(result, Result) else await result)
+async def _decode_answer(
+    method: Method[..., P, R], answer: Result | Awaitable[Result], follow_split: _FollowSplit | None = None
+) -> R:
+    result = answer if isinstance(answer, Result) else await answer
+    if follow_split is not None and is_rejected_by_split(result):
+        result = await follow_split()
+    return decode_result(method, result)

@@ -11,6 +11,7 @@ from raftlog.core.ids import GroupId, Index
 from raftlog.machine.calls import CallFailed, call_error
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.split_routing import is_rejected_by_split
 from raftlog.node.remote_view import MAX_WAIT, REPLICA_VIEW, EventBatch, ReplicaView, ViewRequest
 from raftlog.server.services.gateway import Gateway
 from raftlog.transport.client.consistency import LevelKind
@@ -20,6 +21,9 @@ from raftlog.util.event_loop import future_of_callback
 _decode_view = msgspec.msgpack.Decoder(ReplicaView).decode
 _RETRY_SECONDS = 0.25
 _INTERRUPTED = refusal(Kind.UNKNOWN, "forwarding the command was interrupted; it may have happened")
+
+_Call = Callable[[], Awaitable[Result]]
+_Done = Callable[[Result], None]
 
 
 class PlacedGroup:
@@ -34,8 +38,36 @@ class PlacedGroup:
         self._in_order = asyncio.Lock()
         self.view = ReplicaView()
         self.pending_commands = 0
+        self._retries_in_order = asyncio.Lock()
+        self._local_commands = 0
+        self._local_finished = asyncio.Event()
 
-    def submit(self, command: Command, on_applied: Callable[[Index], None]) -> "asyncio.Future[Result]":
+    def submit_locally(
+        self, submit: Callable[[_Done], None], follow_split: _Call
+    ) -> "asyncio.Future[Result]":
+        """Submit a command to this node's replica. If a split rejects it, run `follow_split` before later calls."""
+        answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+
+        def finish(result: Result) -> None:
+            self._local_commands -= 1
+            if self.pending_commands and not self._local_commands:
+                self._local_finished.set()
+            if not answer.done():
+                answer.set_result(result)
+
+        def on_result(result: Result) -> None:
+            if is_rejected_by_split(result):
+                self._start(self._retries_in_order, follow_split, finish)
+            else:
+                finish(result)
+
+        submit(on_result)
+        self._local_commands += 1  # only now, because `submit` may raise
+        return answer
+
+    def submit(
+        self, command: Command, on_applied: Callable[[Index], None], follow_split: _Call
+    ) -> "asyncio.Future[Result]":
         """Run a command once the earlier commands have their results, since those may need another attempt.
 
         `on_applied` gets an index that covers the command, before the caller gets the result.
@@ -43,22 +75,32 @@ class PlacedGroup:
 
         async def forward() -> Result:
             result, index = await self._gateway().run(self._group, command)
+            if is_rejected_by_split(result):
+                return await follow_split()
             on_applied(index)
             return result
 
         return self.run_in_order(forward)
 
-    def run_in_order(self, call: Callable[[], Awaitable[Result]]) -> "asyncio.Future[Result]":
+    def run_in_order(self, call: _Call) -> "asyncio.Future[Result]":
         """Run a call in the background, once the earlier calls have their results."""
-        self.pending_commands += 1
-        return future_of_callback(lambda done: self._gateway().start(partial(self._run_in_order, call, done)))
 
-    async def _run_in_order(
-        self, call: Callable[[], Awaitable[Result]], done: Callable[[Result], None]
-    ) -> None:
+        async def after_local_commands() -> Result:
+            while self._local_commands:
+                self._local_finished.clear()
+                await self._local_finished.wait()
+            return await call()
+
+        return future_of_callback(partial(self._start, self._in_order, after_local_commands))
+
+    def _start(self, lock: asyncio.Lock, call: _Call, done: _Done) -> None:
+        self.pending_commands += 1
+        self._gateway().start(partial(self._run_locked, lock, call, done))
+
+    async def _run_locked(self, lock: asyncio.Lock, call: _Call, done: _Done) -> None:
         result = _INTERRUPTED
         try:
-            async with self._in_order:
+            async with lock:
                 result = await call()
         finally:
             self.pending_commands -= 1

@@ -27,7 +27,7 @@ from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.seal import SEALED
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, merge_results
-from raftlog.machine.split_routing import WAS_SPLIT, may_predate_split, serving_groups
+from raftlog.machine.split_routing import is_rejected_by_split, may_predate_split, serving_groups
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
@@ -168,7 +168,7 @@ class Dispatcher:
                 )
                 return await self._run_in_each(children, request, execute, all_shards=all_shards)
             response = await execute(group, request)
-            if response.result.kind is not Kind.FAILED or response.result not in (SEALED, WAS_SPLIT):
+            if not is_rejected_by_split(response.result):
                 return [(group, response)]
             await asyncio.sleep(_SEAL_POLL_SECONDS)
         return [(group, Response(SEALED))]
@@ -196,7 +196,8 @@ class Dispatcher:
         elif (malformed := node.check(group, command)) is not None:
             response = self._local_response(group, Result(Kind.FAILED, malformed.body))
         else:
-            response = self._local_response(group, await self.submit(group, command))
+            result: Result = await future_of_callback(partial(self.submit, group, command))
+            response = self._local_response(group, result)
         # A group of an earlier feature level takes a key for the id of a session.
         is_unsupported = request.key and response.result.kind is Kind.SESSION_EXPIRED
         return Response(NO_KEYS_YET, response.reflected) if is_unsupported else response
@@ -285,16 +286,12 @@ class Dispatcher:
 
     # -- admitted calls of this node's replicas
 
-    def submit(self, group: GroupId, command: Command) -> "asyncio.Future[Result]":
-        """Submit a command before returning, unless some member could not apply it. Return the future result."""
-
-        def start(done: Callable[[Result], None]) -> None:
-            if rejections := self.node.rejections(group, [command]):
-                done(rejections[0])
-            else:
-                self.node.submit(group, [command], lambda results: done(results[0]))
-
-        return future_of_callback(start)
+    def submit(self, group: GroupId, command: Command, done: Callable[[Result], None]) -> None:
+        """Submit a command before returning, unless some member could not apply it. `done` gets the result."""
+        if rejections := self.node.rejections(group, [command]):
+            done(rejections[0])
+        else:
+            self.node.submit(group, [command], lambda results: done(results[0]))
 
     async def query(self, group: GroupId, level: Level, body: bytes) -> Result:
         """Run a query once the local state meets its consistency level."""

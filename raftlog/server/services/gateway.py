@@ -19,8 +19,7 @@ import msgspec
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.seal import SEALED
-from raftlog.machine.split_routing import WAS_SPLIT
+from raftlog.machine.split_routing import is_rejected_by_split
 from raftlog.node import Node
 from raftlog.server.services.client_stream import ClientStream
 from raftlog.server.services.dispatcher import Dispatcher, Response
@@ -86,7 +85,7 @@ class Gateway:
             for address in holders:
                 if (response := await self.run_at(address, group, call)).result.kind is not Kind.FAILED:
                     return response
-                if response.result in (SEALED, WAS_SPLIT):  # the dispatcher follows the split
+                if is_rejected_by_split(response.result):  # the dispatcher follows the split
                     return response
                 rejections.append(msgspec.msgpack.decode(response.result.body, type=Refusal))
             if not any(rejection.retry_after for rejection in rejections):

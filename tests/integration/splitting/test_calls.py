@@ -8,10 +8,13 @@ import pytest
 
 from raftlog import CallFailed, Level, Machine, command, query, shard_of_key
 from raftlog.client.engine import Engine
+from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
 from raftlog.machine.state_machine import MACHINE
-from tests.support.cluster import client_of, cluster_test
-from tests.support.placement import add_placed, group_leader, group_list, split_machine
+from statemachines.kv import KeyValue
+from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
+from tests.support.placement import add_placed, begin_split, group_leader, group_list, split_machine
 from tests.support.polling import until
 
 pytestmark = pytest.mark.medium
@@ -161,3 +164,41 @@ async def test_a_client_that_only_renews_keeps_its_session_and_a_pipeline_stops(
             await pipeline.call(Scores.add, "ada")
         async with client.pipeline() as second:
             assert await second.call(Scores.add, "ada") == 3
+
+
+@contextmanager
+def delayed_forwards(world):
+    """Let the forwarded commands reach group 0's leader only after the block."""
+    proposals = leader_of(world).node.replica(0).proposals
+    with patch.object(proposals, "submit_forwarded") as held:
+        yield
+    assert held.called
+    for call in held.call_args_list:
+        proposals.submit_forwarded(*call.args, **call.kwargs)
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+@cluster_test(machine=Scores)
+async def test_commands_that_a_follower_forwards_before_it_knows_of_a_split_run_in_order(world, is_sealed):
+    leader, follower = leader_of(world).node, follower_of(world)
+    await until(lambda: not leader.status().membership.versions.why_no_splits())
+    own_node = own_node_at(world, follower, 0)
+    with delayed_forwards(world):
+        calls = [own_node.call(0, Scores.add, "ada") for _ in range(2)]
+        await begin_split(world, "scores", 2)
+        if is_sealed:
+            await until(lambda: follower.node.is_sealed(0))
+        calls.append(own_node.call(0, Scores.add, "ada"))
+    assert await asyncio.gather(*calls) == [1, 2, 3]
+
+
+@cluster_test(machine=Scores)
+async def test_a_command_that_is_forwarded_before_another_state_machine_is_known_is_rejected(world):
+    leader = leader_of(world).node
+    await until(lambda: not leader.status().membership.versions.why_no_splits())
+    await until(lambda: leader.applied(0) >= 2)  # the entry that raises the feature level
+    with delayed_forwards(world):
+        call = own_node_at(world, follower_of(world), 0).call(0, Scores.add, "ada")
+        await leader.machines.add("kv", spec_of_class(KeyValue), KeyValue)
+    with pytest.raises(CallFailed, match="other state machines"):
+        await call

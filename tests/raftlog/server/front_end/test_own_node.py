@@ -51,14 +51,14 @@ async def test_a_query_reflects_a_command_whose_result_arrived_just_before_it_wa
     dispatcher = node._context.dispatcher
     real_submit, held = dispatcher.submit, []
 
-    def hold_result(*arguments):
-        held[:] = real_submit(*arguments), asyncio.Future()
-        return held[1]
+    def hold_result(group, command, done):
+        held[:] = asyncio.Future(), done
+        real_submit(group, command, held[0].set_result)
 
     dispatcher.submit = hold_result
     for total in range(1, 21):
         write = node.call(0, Tally.add, "x", 1)
-        held[1].set_result(await held[0])
+        held[1](await held[0])
         assert await write == await node.call(0, Tally.read, "x") == total
 
 

@@ -43,10 +43,11 @@ def unary_at(world, host):
 
 
 def own_node_at(world, host, group):
+    gateway = gateway_of(world, host)
     context = SimpleNamespace(
         directory=SimpleNamespace(node=host.id),
-        gateway=gateway_of(world, host),
-        dispatcher=Dispatcher(host.node),
+        gateway=gateway,
+        dispatcher=Dispatcher(host.node, gateway=gateway),
         front_end_warnings={},
         front_end_gauges={},
         log=lambda text, **fields: world.note(host.name, text, fields),
