@@ -45,6 +45,8 @@ class Delivery:
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a command or a linearizable query of the handler's state machine, in the shard of the call's key.
 
+        A call without a key runs in the event's shard, unless the call is a query with `merge`.
+
         The call is retried until it has a result or the handler times out. If a later attempt at the same event sends
         an equal command, the command returns its first result and is not applied again. That holds unless the
         cluster forgets the idempotency key between two attempts. A command that raised a declared error runs again.

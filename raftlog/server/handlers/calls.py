@@ -16,6 +16,7 @@ from raftlog.machine.handler import Handler
 from raftlog.machine.idempotency import REJECTED, key_fields
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
+from raftlog.machine.sharding import NoShardKey
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import without_unset_fields
 from raftlog.server.services.dispatcher import Dispatcher, Request
@@ -87,11 +88,21 @@ class HandlerCalls:
     async def _send(self, method: Method[..., ..., Any], request: Request) -> Result:
         """Repeat a request until its result is final."""
         backoff = Backoff()
-        while reason := _why_retry(result := (await self._dispatcher.run(request)).result):
+        while reason := _why_retry(result := await self._dispatch(request)):
             self.last_rejection = f"{method.call.where}: {reason}"
             await asyncio.sleep(backoff.next())
         self.last_rejection = ""
         return result
+
+    async def _dispatch(self, request: Request) -> Result:
+        """Run a request once. In the handler's own state machine, a call without a key goes to the event's shard."""
+        try:
+            return (await self._dispatcher.run(request)).result
+        except NoShardKey:
+            if request.machine.name != public_name(name_of(self._dispatcher.node, self._group)):
+                raise
+        shard = request.machine._replace(group=self._group, shards=0)
+        return (await self._dispatcher.run(msgspec.structs.replace(request, machine=shard))).result
 
     def _machine(self, name: str, method: Method[..., ..., Any]) -> RunningMachine:
         node, own_class = self._dispatcher.node, self._handler.machine

@@ -6,7 +6,18 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog import CallFailed, Level, Machine, command, query, shard_of_key
+from raftlog import (
+    CallFailed,
+    Context,
+    Delivery,
+    Event,
+    Level,
+    Machine,
+    command,
+    handler,
+    query,
+    shard_of_key,
+)
 from raftlog.client.engine import Engine
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
@@ -202,3 +213,30 @@ async def test_a_command_that_is_forwarded_before_another_state_machine_is_known
         await leader.machines.add("kv", spec_of_class(KeyValue), KeyValue)
     with pytest.raises(CallFailed, match="other state machines"):
         await call
+
+
+class Cheered(Event):
+    pass
+
+
+class CheeredScores(Scores, emits=[Cheered]):
+    @command(shard_by="user")
+    def cheer(self, context: Context, user: str) -> None:
+        context.emit(Cheered())
+
+
+@handler(CheeredScores)
+async def reward(event: Cheered, delivery: Delivery) -> None:
+    assert await delivery.call(Scores.size) == len(USERS)
+    await delivery.call(Scores.add_to_all)
+
+
+@cluster_test()
+async def test_a_handler_calls_the_shard_of_its_event_if_the_call_has_no_key(world):
+    await add_placed(world, "scores", CheeredScores)
+    async with client_of(world, "c") as client:
+        await for_all(client, Scores.add)
+        await split_machine(world, "scores", 2)
+        await client.call(CheeredScores.cheer, APART[1])
+        await asyncio.sleep(3)
+        assert [await client.call(Scores.count, user) for user in APART] == [1, 1001]
