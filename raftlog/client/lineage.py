@@ -43,6 +43,17 @@ class Lineage:
                 for shard, child in split.children_of(parent).items():
                     self.shards[history_of(cluster, child)] = shard, split.shards
 
+    def locate(self, position: Position) -> Position | None:
+        """Return a position that lacks a history with its history, or None if it could be in several shards."""
+        if position == BEGINNING:
+            return self.beginning
+        if self.beginning.shards or not self._splits or not (seals := self._splits[0].seals):
+            return None
+        # The children continue the parent's indexes, so an index up to the seal can only be the parent's.
+        return (
+            position.in_history(self.beginning.history) if position <= Position(seals[0].index + 1) else None
+        )
+
     def contains(self, position: Position) -> bool:
         """Return whether all parts of a position are in groups of this state machine."""
         return all(part.history in self.shards for part in position.shards or [position])

@@ -463,12 +463,12 @@ class Subscription(Generic[E]):
         """
         start = self.position
         if not start.history:
-            if start != BEGINNING:
+            if (located := lineage.locate(start)) is None:
                 raise SubscriptionRefused(
                     f"{lineage.name} is sharded, and {start} is no position in all its shards: "
                     "save positions as text, or subscribe to one shard"
                 )
-            start = lineage.beginning
+            start = located
         shard, shards = lineage.shards.get(start.history, (0, 0))
         if shards and not (has_shard_tag(self._prefix) and shard_of_key(self._prefix, shards) == shard):
             raise SubscriptionRefused(

@@ -21,6 +21,7 @@ from statemachines.topics import Topics
 from statemachines.topics.link_state import EventsLink
 from statemachines.topics.links.runner import LinkRunner
 from tests.integration.placement.test_any_node import at_leader, next_event, two_nodes
+from tests.integration.splitting.test_entrances import split
 from tests.integration.splitting.test_groups import seals_of, without_builders
 from tests.raftlog.server.access.test_access_control import http_of
 from tests.raftlog.server.services.test_gateway import keys_in, own_node_at
@@ -107,6 +108,9 @@ async def test_every_position_resumes_across_two_splits_of_the_first_state_machi
         await write(world, 2)
         seen += await drain(events)
     assert by_key(seen) == await replay(world, BEGINNING) == {key: [0, 1, 2] for key in KEYS}
+    assert await replay(world, seen[3][1].in_history("")) == by_key(seen[4:])
+    with pytest.raises(SubscriptionRefused, match="no position in all its shards"):
+        await replay(world, Position(group_list(world).splits[0].seals[0].index + 2))
     assert await replay(world, Position.parse(str(halfway))) == {key: [2] for key in KEYS}
     for number, (_, position) in enumerate(seen):
         assert [position.has_reached(other) for _, other in seen] == [n <= number for n in range(len(seen))]
@@ -283,11 +287,14 @@ async def test_http_streams_of_a_limited_role_cross_a_split(tmp_path):
         guest.get("/v1/events?prefix=app/") as live,
     ):
         for key in keys:
-            await ada.put(f"/kv/{key}", data="old")
-        await holder.node.splits.begin("store", 2)
-        await until(lambda: any(split.finished_at for split in entry.node.machines.listed.splits), 60)
+            index = (await ada.put(f"/kv/{key}?timeout=60", data="old")).headers["Raftlog-Index"]
+        await split((entry, holder), "store", 2)
         for key in keys:
-            await ada.put(f"/kv/{key}", data="new")
+            await ada.put(f"/kv/{key}?timeout=60", data="new")
+        async with guest.get(f"/kv-watch?prefix=app/&from={int(index) + 1}") as watch:
+            event = await next_event(watch)
+            assert event["event"] == "changes"
+            assert "old" not in event["data"]
         streamed, resumed, resume = [], [], {}
         for _ in keys * 2:
             streamed.append((await next_event(live))["data"])
