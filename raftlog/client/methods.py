@@ -22,7 +22,6 @@ from raftlog.machine.calls import (
     CallError,
     CallFailed,
     CallUnknown,
-    call_error,
     decode_result,
     encode_call,
     is_query,
@@ -34,8 +33,9 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.sessions import NOT_RUN
 from raftlog.machine.sharding import merge_results, partial_command_reason
-from raftlog.machine.split_routing import may_predate_split
+from raftlog.machine.split_routing import WAS_SPLIT
 from raftlog.machine.state_machine import GROUPS
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.transport.client.consistency import Level, LevelKind
@@ -258,7 +258,9 @@ class Calls:
             if isinstance(
                 found := await self._find_engines(method.call, body, expires_at, all_shards=True), Result
             ):
-                return [decode_result(method, found)]
+                return [
+                    decode_result(method, await self._or_stored_result(found, body, method.call, expires_at))
+                ]
             if isinstance(found, list):
                 by_group = await self._send_to_each(found, body, level, method.call, expires_at)
                 results = [by_group[group] for group in sorted(by_group)]
@@ -434,18 +436,8 @@ class Calls:
         result, expires_at = MISROUTED, expires_at or _now() + self._deadline
         while result is MISROUTED:
             if isinstance(found := await self._find_engines(method, body, expires_at), Result):
-                routes, may_be_retry = (
-                    self._routes(),
-                    self._key and level is COMMAND and found.kind is Kind.FAILED,
-                )
-                if (
-                    may_be_retry
-                    and method
-                    and isinstance(routes, Router)
-                    and routes.was_split(self._route_name, method)
-                ):
-                    return refusal(Kind.UNKNOWN, may_predate_split(call_error("", found).refusal.reason))
-                return found
+                result = found
+                break
             if isinstance(found, list):
                 assert method is not None, "only a method can merge results"
                 results = await asyncio.gather(
@@ -454,7 +446,46 @@ class Calls:
                 result = merge_results(method, body, results)
             else:
                 result = await self._send(found, body, level, method, expires_at)
-        return result
+        return await self._or_stored_result(result, body, method, expires_at) if self._key else result
+
+    async def _or_stored_result(
+        self, result: Result, body: bytes, method: Call | None, expires_at: float
+    ) -> Result:
+        """Replace a command's failure with the result that its idempotency key got before a split, if there is one."""
+        if not self._key or method is None or method.is_query or _now() >= expires_at:
+            return result
+        rejection = (
+            await self._find_engines(method, body, expires_at) if result is SPLIT_MEANWHILE else result
+        )
+        # After `WAS_SPLIT` the caller follows the split itself, perhaps into all children.
+        if not isinstance(rejection, Result) or rejection.kind is not Kind.FAILED or rejection == WAS_SPLIT:
+            return result
+        if (stored := await self._probe(body, method, expires_at)) is None:
+            return result
+        if stored == NOT_RUN:
+            return rejection
+        return result if result is SPLIT_MEANWHILE and stored.kind is Kind.FAILED else stored
+
+    async def _probe(self, body: bytes, method: Call, expires_at: float) -> Result | None:
+        """Ask a split's child for the result of the idempotency key, or `NOT_RUN`. Return None without a split."""
+        assert self._key, "only a command with an idempotency key is looked up"
+        routes = self._routes()
+        while isinstance(routes, Router) and (
+            engine := routes.engine_with_result(self._route_name, method, body)
+        ):
+            result = await engine.run_with_key(
+                self._key,
+                body,
+                expires_at - _now(),
+                self._machine,
+                method.version,
+                method,
+                self._key_alias,
+                is_probe=True,
+            )
+            if result is not MISROUTED and result is not SPLIT_MEANWHILE:
+                return result
+        return None
 
     async def _run_bulk(
         self, bodies: Sequence[bytes], level: Level | None, method: Call, expires_at: float | None = None
@@ -518,6 +549,14 @@ async def run_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: Key
     """Run an encoded call for a node's HTTP port, and return its encoded result. `calls` must be a view of its own."""
     calls._key_alias = key_alias
     return await calls._run(body, calls._query_level() if method.is_query else COMMAND, method)
+
+
+async def probe_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: KeyId | None = None) -> Result:
+    """Like `run_encoded` for a view of a split's child, but only return the command's stored result, or `NOT_RUN`."""
+    calls._key_alias, expires_at = key_alias, _now() + calls._deadline
+    if isinstance(found := await calls._find_engines(None, b"", expires_at), Result):
+        return found
+    return await calls._probe(body, method, expires_at) or WAS_SPLIT
 
 
 def _now() -> float:

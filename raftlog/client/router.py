@@ -26,7 +26,13 @@ from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
-from raftlog.machine.split_routing import WAS_SPLIT, original_group, serving_group, serving_groups
+from raftlog.machine.split_routing import (
+    WAS_SPLIT,
+    group_with_result,
+    original_group,
+    serving_group,
+    serving_groups,
+)
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
@@ -211,14 +217,14 @@ class Router:
     def is_sharded(self, name: str, method: Call) -> bool:
         return (name, method.owner) in self._sharded
 
-    def was_split(self, name: str, method: Call) -> bool:
-        """Return whether the state machine of a method, which was just routed, has got shards from a split."""
-        if self.directory is None or not self.is_sharded(name, method):
-            return False
-        served = self.directory.of_group(self._sharded[name, method.owner].group)
-        return served is not None and any(
-            split.name == served.machine_name for split in self.directory.splits
-        )
+    def engine_with_result(self, name: str, method: Call, body: bytes) -> Engine | None:
+        """Return the engine of a command's `group_with_result` according to the cached directory, if there is one."""
+        try:
+            target = self.target_of(name, method.owner)
+        except NoSuchMachine:
+            return None
+        group = group_with_result(self._splits, target.group, target.shards, method, body)
+        return None if group is None else self._engine_of(group)
 
     async def current_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
         """Return the target that `choose` picks from an up-to-date directory, or a failed result."""

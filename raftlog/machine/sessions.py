@@ -437,7 +437,7 @@ class Sessions(Machine):
 
 
 PROBE = Sessions.renew.call.encode(0)
-"""Sent with another command's sequence number, this call gets that command's stored result, or else `NOT_RUN`."""
+"""Sent with a command's sequence number or idempotency key, this call gets the stored result, or else `NOT_RUN`."""
 NOT_RUN = Result(Kind.OK, b"\xc1")
 """No method has this result, because MessagePack never uses the byte."""
 

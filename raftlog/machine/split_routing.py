@@ -7,8 +7,9 @@ from raftlog.core.split import Split, replacing_split
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.seal import SEALED
-from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import shard_of
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.shard_key import NotShardable, shard_of_key
+from raftlog.machine.sharding import keys_of, shard_of
 
 WAS_SPLIT = refusal(
     Kind.FAILED,
@@ -60,6 +61,23 @@ def original_group(splits: Sequence[Split], group: GroupId) -> GroupId:
     return group
 
 
-def may_predate_split(reason: str) -> str:
-    """Describe the unknown outcome of a command that has an idempotency key, and fits no single shard any more."""
-    return f"if this idempotency key was used before the split, the command may have run: read first. Now {reason}"
+def group_with_result(
+    splits: Sequence[Split], first: GroupId, shards: int, method: Call, body: bytes
+) -> GroupId | None:
+    """Return a group that has inherited a command's stored result, if the command ran before a split.
+
+    The command is for the `shards` groups from `first` on. Return None if no split concerns the command.
+    """
+
+    def shard_among(count: int) -> int:
+        # All keys were in the group that ran the command, so any of them leads to a descendant of that group.
+        try:
+            return shard_of_key(keys[0], count) if (keys := keys_of(method, body)) else 0
+        except USER_ERRORS:  # the command can only have run while there were no shards
+            return 0
+
+    group = GroupId(first + shard_among(shards or 1))
+    while (split := replacing_split(splits, group)) is not None:
+        children = split.children_of(group)
+        group = children.get(shard_among(split.shards), min(children.values()))
+    return None if original_group(splits, group) == group else group

@@ -211,13 +211,20 @@ class Engine:
         version: int,
         method: Call | None,
         alias: KeyId | None = None,
+        *,
+        is_probe: bool = False,
     ) -> Result:
-        """Run a command with an idempotency key, which takes the place of a session and a sequence number."""
+        """Run a command with an idempotency key, which takes the place of a session and a sequence number.
+
+        A probe only returns the command's stored result, or `NOT_RUN`.
+        """
         self._check_loop()
         answer: asyncio.Future[Result] = self._loop.create_future()
         call = PendingCall(body, COMMAND, machine, version, self.time + timeout, len(body), method, answer)
         call.client_id, call.sequence, call.key_call_hash = key_fields(key, body)
         call.sender_fields = () if alias is None else (0, False, alias)
+        if is_probe:
+            _turn_into_probe(call)
         self._enqueue(call)
         try:
             return await answer
@@ -695,8 +702,8 @@ class Engine:
                 self._resolve(call, pending_calls.SPLIT_MEANWHILE)
                 return
             # No single child may run the command, but every child knows whether the command has run.
-            successor, copy.method = children[0], None
-            copy.machine, copy.version, copy.body, copy.size = SESSIONS, 1, PROBE, len(PROBE)
+            successor = children[0]
+            _turn_into_probe(copy)
         # The call keeps its sequence number here, which holds back `answered_below` in all children.
         was_queued, call.state = call.state is _QUEUED, CallState.SENT
         if was_queued:
@@ -1025,3 +1032,7 @@ def _query(call: PendingCall, reflected: Index) -> Query:
     assert level is not None, "a command among the queries"
     bound = reflected if level.bound is None else level.bound
     return Query(level.promise, call.machine, call.version, call.body, bound)
+
+
+def _turn_into_probe(call: PendingCall) -> None:
+    call.method, call.machine, call.version, call.body, call.size = None, SESSIONS, 1, PROBE, len(PROBE)

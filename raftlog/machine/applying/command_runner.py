@@ -27,7 +27,7 @@ from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import BindsToSessions, ExplainsCommands, LogClock, ReadsLogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
-from raftlog.machine.sessions import Session, Sessions
+from raftlog.machine.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.state_machine import (
     GROUPS,
     MACHINE,
@@ -270,7 +270,7 @@ class CommandRunner:
             result = self._handle_fault(command, ordinal, error)
         if type(admitted) is Session:
             self.sessions.store_answer(admitted, command.sequence, result)
-        elif has_key:
+        elif has_key and result is not NOT_RUN:  # a probe leaves the key unused
             self.sessions.keys.store(command, result, self.sessions.time, self.context.level)
         results.append(result)
 

@@ -14,7 +14,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client.client import reflected_for
-from raftlog.client.methods import run_encoded
+from raftlog.client.methods import probe_encoded, run_encoded
 from raftlog.core.ids import GroupId
 from raftlog.machine.calls import CallError, decode_result, is_query
 from raftlog.machine.errors import MachineError
@@ -264,7 +264,7 @@ async def _run_in_session(
         key = f"{caller_of(request).owner:x} {call.key}" if call.key else None
         alias = key_alias(call.key, request[PERMIT].sender) if call.key else None
         calls = client.options(deadline=deadline, level=level, idempotency_key=key)
-        running = run_encoded(calls, method, call.body, key_alias=alias)
+        running = (probe_encoded if call.is_probe else run_encoded)(calls, method, call.body, key_alias=alias)
         return await (running if level is None else _while_connected(request, running))
 
     index = (level.bound or 0) if level is not None and level.promise is LevelKind.AT_LEAST else 0

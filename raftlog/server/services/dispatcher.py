@@ -25,10 +25,11 @@ from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.seal import SEALED
+from raftlog.machine.sessions import NOT_RUN, PROBE
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, merge_results
-from raftlog.machine.split_routing import is_rejected_by_split, may_predate_split, serving_groups
-from raftlog.machine.state_machine import MACHINE
+from raftlog.machine.split_routing import group_with_result, is_rejected_by_split, serving_groups
+from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.internal_errors import INTERNAL_ERROR
@@ -70,6 +71,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """The `client_id`, `sequence` and `answered_below` of a command without a key."""
     caller: int = 0
     """The `Command.caller` of a command without a `permit`."""
+    is_probe: bool = False
+    """Whether the command must not run, and only gets the stored result of its `key`, or `NOT_RUN`."""
 
 
 class Response(NamedTuple):
@@ -131,14 +134,29 @@ class Dispatcher:
             responses = await self._run_in_each(groups, request, execute, all_shards=False)
         except NotShardable as error:
             may_be_retry = request.key and request.level is None and not isinstance(error, MalformedCall)
-            if may_be_retry and any(split.name == machine.name for split in self.node.machines.listed.splits):
-                raise CallFailure(FailureKind.INVALID, may_predate_split(str(error)), "unknown") from None
+            if may_be_retry and (stored := await self._result_before_split(request, execute)):
+                return stored
             raise
         if len(responses) == 1:
             return responses[0][1]
         with user_code(FailureKind.FAULT, "the shards' results cannot be merged"):
             results = [response.result for _, response in responses]
             return Response(merge_results(call_in(machine.kind, body), body, results))
+
+    async def _result_before_split(self, request: Request, execute: Executor) -> Response | None:
+        """Look up the idempotency key of a command that fits no single shard. Return None if the command never ran."""
+        machine, probe = request.machine, msgspec.structs.replace(request, is_probe=True)
+        call = call_in(machine.kind, request.body)
+        for _ in range(_MAX_SEAL_POLLS):
+            splits = self.node.machines.listed.splits
+            if (
+                group := group_with_result(splits, machine.group, machine.shards, call, request.body)
+            ) is None:
+                return None
+            if not is_rejected_by_split((response := await execute(group, probe)).result):
+                return None if response.result == NOT_RUN else response
+            await asyncio.sleep(_SEAL_POLL_SECONDS)
+        return Response(SEALED)
 
     async def run_in_all_shards(self, request: Request, execute: Executor | None = None) -> list[Response]:
         """Run a call without a shard key in every shard, and return the responses in the order of the shards.
@@ -184,7 +202,11 @@ class Dispatcher:
                 return await gateway.run(group, Query(level.promise, MACHINE, 1, body, level.bound or 0))
             return self._local_response(group, await self.query(group, level, body))
         identity = key_fields(request.key, body) if request.key else request.session
-        command = Command(*identity, MACHINE, request.version, body)
+        command = (
+            Command(*identity, SESSIONS, 1, PROBE)
+            if request.is_probe
+            else Command(*identity, MACHINE, request.version, body)
+        )
         if request.permit is not None:
             [command] = request.permit.authenticate([command])
         elif request.caller:

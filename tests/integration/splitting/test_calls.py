@@ -131,11 +131,12 @@ async def test_commands_of_unknown_outcome_get_their_stored_results_from_the_chi
                 client.call(Scores.add, USERS[0]),
                 client.options(idempotency_key="once").call(Scores.add, USERS[1]),
                 client.call(Scores.pair, *APART),
+                client.options(idempotency_key="pair").call(Scores.pair, *APART),
                 client.call_all_shards(Scores.add_to_all),
             )
             await asyncio.sleep(0.5)
             await split_machine(world, "scores", 2)
-            assert await applied == [2, 2, "paired", [len(USERS)]]
+            assert await applied == [2, 2, "paired", "paired", [len(USERS)]]
         assert [await client.call(Scores.count, user) for user in USERS[:3]] == [1002, 1002, 1001]
 
 
@@ -240,3 +241,22 @@ async def test_a_handler_calls_the_shard_of_its_event_if_the_call_has_no_key(wor
         await client.call(CheeredScores.cheer, APART[1])
         await asyncio.sleep(3)
         assert [await client.call(Scores.count, user) for user in APART] == [1, 1001]
+
+
+@cluster_test()
+async def test_a_repeated_command_that_now_spans_shards_gets_its_stored_result(world):
+    users = [next(key for key in map(str, range(99)) if shard_of_key(key, 4) == shard) for shard in (3, 1)]
+    await add_placed(world, "scores", Scores, shards=2)
+    async with client_of(world, "c") as client:
+        used, unused = (client.options(idempotency_key=key) for key in ("used", "unused"))
+        await used.call(Scores.pair, *users)
+        await split_machine(world, "scores", 4)
+        await asyncio.sleep(1)
+        assert await used.call(Scores.pair, *users) == "paired"
+        assert await used.machine("scores.1").call(Scores.pair, *users) == "paired"
+        assert await used.call_all_shards(Scores.pair, *users) == ["paired"]
+        with pytest.raises(CallFailed, match="a different command"):
+            await used.call(Scores.pair, *reversed(users))
+        with pytest.raises(CallFailed, match="different shards"):
+            await unused.call(Scores.pair, *users)
+        assert await unused.call(Scores.add, users[0]) == 1

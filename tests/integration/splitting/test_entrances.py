@@ -74,9 +74,9 @@ async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_sp
         keys = count(1 << 32)
         records = [Record(f"file/{number:02}", b"v") for number in range(20)]
 
-        async def unary(**fields):
+        async def unary(once="", **fields):
             request = pb.CallRequest(
-                json=pb.JsonCall(idempotency_key=str(next(keys)), **fields)
+                json=pb.JsonCall(idempotency_key=once or str(next(keys)), **fields)
             ).SerializeToString()
             reply = pb.CallReply(outcome=pb.OUTCOME_UNKNOWN)
             # Without a session, any election can cost a call.
@@ -123,6 +123,12 @@ async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_sp
                 ]
             assert sum(deleted) == len(records)
 
+        async def delete_once():
+            assert await post(http, "/v1/delete_prefix?timeout=60", once="early", prefix="early") == {
+                "result": 1
+            }
+            assert await unary("early", method="delete_prefix", words=[b"early"]) == 1
+
         async def repeat(step):
             for number in count(1):
                 is_last = has_ended.is_set()
@@ -134,6 +140,8 @@ async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_sp
         has_ended, blocking = asyncio.Event(), BlockingClient([entry.advertised], deadline=60)
         await asyncio.to_thread(blocking.__enter__)
         try:
+            await client.call(KeyValue.put, "early", b"")
+            await delete_once()
             async with asyncio.TaskGroup() as tasks:
                 first_split = tasks.create_task(split((entry, holder), name, 2))
                 for step in (by_http, by_unary, by_own_node, by_blocking, by_file):
@@ -141,6 +149,9 @@ async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_sp
                 await first_split
                 await split((entry, holder), name, 4)
                 has_ended.set()
+            await delete_once()
+            rejected = await post(http, "/v1/delete_prefix?timeout=60", 400, once="late", prefix="early")
+            assert rejected["applied"] == "no"
         finally:
             await asyncio.to_thread(blocking.close)
             await dialer.close()

@@ -6,7 +6,7 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from raftlog import CallFailed, CallUnknown, Context, Machine, command, query, shard_of_key
+from raftlog import Context, Machine, command, query, shard_of_key
 from raftlog.core.entry import Command
 from raftlog.core.split import running_split
 from raftlog.machine.calls import encode_call
@@ -16,7 +16,6 @@ from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.splitting.builder import ChildBuilder
-from statemachines.kv import KeyValue, Put
 from tests.support.cluster import client_of, cluster_test, leader_of, submit
 from tests.support.placement import (
     add_placed,
@@ -209,16 +208,3 @@ async def test_earlier_releases_do_not_take_former_shards_for_removed(world):
     assert all(map(earlier.of_group, parents))
     assert [shard.group for shard in earlier.groups_of_class("Visits")] == children
     assert MachineDirectory.decode(directory.encode()) == directory
-
-
-@cluster_test(machine=KeyValue)
-async def test_a_repeated_command_that_now_spans_shards_is_not_reported_as_failed(world):
-    puts = [Put(user, b"") for user in USERS]
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
-    async with client_of(world, "c") as client:
-        await client.options(idempotency_key="once").call(KeyValue.put_many, puts)
-        await split_machine(world, "kv", 2)
-        with pytest.raises(CallUnknown, match="before the split"):
-            await client.options(idempotency_key="once").call(KeyValue.put_many, puts)
-        with pytest.raises(CallFailed, match="different shards"):
-            await client.call(KeyValue.put_many, puts)
