@@ -11,11 +11,13 @@ import msgspec
 
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId
-from raftlog.core.split import Split, is_layout_name, layout_name, public_name, replacing_split
+from raftlog.core.split import Split, is_layout_name, layout_name, public_name
 from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
 from raftlog.machine.split_routing import original_group
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
+
+_PLACEHOLDER_CLASSES = ("former shard",)
 
 
 class NoSuchMachine(Portable, LookupError):
@@ -117,14 +119,22 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         return self.named(name).group
 
     def encode(self) -> bytes:
-        """Encode the directory for clients, with a placeholder in `machines` for each former shard.
+        """Encode the directory for clients, with a placeholder in `machines` for each former shard, even a removed one.
 
         An earlier release routes the waiting calls of a missing group again, and so repeats a command for all shards.
         """
         placeholders = (
-            msgspec.structs.replace(parent, classes=("former shard",), events=(), by_name_only=True)
-            for parent in self.other_layouts
-            if parent.shards and replacing_split(self.splits, parent.group)
+            ServedMachine(
+                group=parent,
+                name=shard_name(layout_name(split.name, split.old_shards), shard),
+                classes=_PLACEHOLDER_CLASSES,
+                by_name_only=True,
+                shard=shard,
+                shards=split.old_shards,
+            )
+            for split in self.splits
+            if split.old_shards and split.finished_at
+            for shard, parent in enumerate(split.parents)
         )
         machines = sorted((*self.machines, *placeholders), key=attrgetter("group"))
         return msgspec.msgpack.encode(msgspec.structs.replace(self, machines=tuple(machines)))
@@ -133,8 +143,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
     def decode(cls, encoded: bytes) -> "MachineDirectory":
         """Decode a directory that a node has sent. Raises msgspec.DecodeError."""
         directory = msgspec.msgpack.decode(encoded, type=cls)
-        others = {machine.group for machine in directory.other_layouts}
-        machines = (machine for machine in directory.machines if machine.group not in others)
+        machines = (machine for machine in directory.machines if machine.classes != _PLACEHOLDER_CLASSES)
         return msgspec.structs.replace(directory, machines=tuple(machines))
 
     def named(self, name: str) -> ServedMachine:

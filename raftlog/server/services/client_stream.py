@@ -22,6 +22,7 @@ from raftlog.core.split import replacing_split
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.split_routing import serving_groups
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.server.access import AccessRole, Permit
@@ -173,7 +174,10 @@ class ClientStream:
         self._calls += calls
         self._bytes += received.size
         if (rejection := self._checks.frame_refusal(frame, calls)) is not None:
-            self._answer(received, frame.first_call, [rejection] * calls)
+            results = dict.fromkeys(range(calls), rejection)
+            if rejection is MISROUTED and replacing_split(self._node.machines.listed.splits, frame.group):
+                results |= self._checks.removed_parent_refusals(received, commands)
+            self._answer(received, frame.first_call, list(results.values()))
             return
         self._presence.record(frame)
         if commands:
@@ -479,6 +483,15 @@ class CallChecks:
         if (refused := self._node.routing_rejection(group, routing)) is MISROUTED:
             self.misrouted.add(group)
         return refused
+
+    def removed_parent_refusals(
+        self, received: ReceivedFrame, commands: Sequence[Command]
+    ) -> dict[int, Result]:
+        """Return a sealed parent's results in place of a removed parent. Only a writer's commands are decoded."""
+        child = serving_groups(self._node.machines.listed.splits, received.group)[0]
+        refused = self._dispatcher.rejections(child, AccessRole.WRITE, commands, self._permit, received.size)
+        admitted = {position: call for position, call in enumerate(commands) if position not in refused}
+        return sealed_rejections(self._node, received.group, received.routing, admitted)
 
     def command_refusals(self, received: ReceivedFrame, commands: Sequence[Command]) -> dict[int, Result]:
         """Return error results for the commands that must not enter the log, by position."""

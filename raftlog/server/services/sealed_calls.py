@@ -1,4 +1,4 @@
-"""What a sealed parent responds to clients that cannot follow a split, instead of `SEALED`.
+"""What a sealed or removed parent responds to clients that cannot follow a split, instead of `SEALED`.
 
 A client of an earlier release sees the old shards until the split has finished. Its calls wait until then, and are
 routed again after `MISROUTED`. A client that has no directory gets a final error once the children have started.
@@ -13,7 +13,7 @@ from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import call_in, shard_of
-from raftlog.machine.split_routing import WAS_SPLIT
+from raftlog.machine.split_routing import WAS_SPLIT, serving_groups
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS
 from raftlog.node import Node
 from raftlog.node.remote_view import REPLICA_VIEW
@@ -52,15 +52,16 @@ def _must_fail(node: Node, group: GroupId, call: Command | Query, has_finished: 
     """
     if isinstance(call, Query):
         return False
-    listed, kind = node.machines.listed.find(group), node.machines.class_of(group)
-    shards = 0 if listed is None else listed.shards
+    machines, splits = node.machines, node.machines.listed.splits
+    kind = machines.class_of(group) or machines.class_of(serving_groups(splits, group)[0])
+    shards = next((split.old_shards for split in splits if group in split.parents), 0)
     try:
         if call.machine == SESSIONS:
             if call_in(Sessions, call.body) is Sessions.open.call:
                 return shards > 1
             return has_finished  # the client would resend a misrouted renewal to group 0 for ever
-        if call.machine != MACHINE or kind is None or shards <= 1:
+        if call.machine != MACHINE or shards <= 1:
             return False
-        return shard_of(call_in(kind, call.body), call.body, shards) is None
+        return kind is None or shard_of(call_in(kind, call.body), call.body, shards) is None
     except NotShardable:
         return False

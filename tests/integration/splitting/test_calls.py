@@ -22,6 +22,7 @@ from raftlog.client.engine import Engine
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
 from raftlog.machine.state_machine import MACHINE
+from raftlog.transport.client.frames import Routing
 from statemachines.kv import KeyValue
 from tests.raftlog.server.services.test_gateway import own_node_at
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
@@ -260,3 +261,18 @@ async def test_a_repeated_command_that_now_spans_shards_gets_its_stored_result(w
         with pytest.raises(CallFailed, match="different shards"):
             await unused.call(Scores.pair, *users)
         assert await unused.call(Scores.add, users[0]) == 1
+
+
+@cluster_test()
+async def test_a_removed_parent_does_not_reroute_an_earlier_release_into_all_shards(world):
+    parents = await add_placed(world, "scores", Scores, shards=2)
+    async with client_of(world, "c", session_ttl=3600) as client:
+        await for_all(client, Scores.add)
+        for parent in parents:
+            client._running_router()._engine_of(parent)._frames.routing = Routing.IGNORING_SPLITS
+        await split_machine(world, "scores", 4, keep_parents=1)
+        await until(lambda: len(group_list(world).groups) == 4, 60, interval=0.1)
+        await asyncio.sleep(1)
+        with pytest.raises(CallFailed, match="cannot follow the split"):
+            await client.call_all_shards(Scores.add_to_all)
+        assert await for_all(client, Scores.add) == {2}

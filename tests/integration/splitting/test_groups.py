@@ -8,7 +8,7 @@ import pytest
 
 from raftlog import Context, Machine, command, query, shard_of_key
 from raftlog.core.entry import Command
-from raftlog.core.split import running_split
+from raftlog.core.split import KEEP_PARENTS, running_split
 from raftlog.machine.calls import encode_call
 from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.groups import MachineNotChanged
@@ -197,10 +197,12 @@ async def test_a_state_machine_on_all_nodes_is_placed_while_it_serves(world):
     assert await visit(world) == [11] * len(USERS)
 
 
+@pytest.mark.parametrize("keep_parents, groups", [(KEEP_PARENTS, 6), (1, 4)])
 @cluster_test()
-async def test_earlier_releases_do_not_take_former_shards_for_removed(world):
+async def test_earlier_releases_do_not_take_former_shards_for_removed(world, keep_parents, groups):
     parents = await add_placed(world, "visits", Visits, shards=2)
-    children = await split_machine(world, "visits", 4)
+    children = await split_machine(world, "visits", 4, keep_parents=keep_parents)
+    await until(lambda: len(group_list(world).groups) == groups, 60, interval=0.1)
     await asyncio.sleep(1)
     directory = leader_of(world).node.machines.directory
     sent = msgspec.msgpack.decode(directory.encode(), type=MachineDirectory)
