@@ -2,12 +2,21 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from unittest.mock import patch
 
 import pytest
 
-from raftlog import NOW, CallFailed, Compacted, HistoryChanged, Position, SubscriptionRefused, shard_of_key
+from raftlog import (
+    NOW,
+    CallError,
+    CallFailed,
+    Compacted,
+    HistoryChanged,
+    Position,
+    SubscriptionRefused,
+    shard_of_key,
+)
 from raftlog.core.placement import PlacementChange
 from raftlog.machine.event import BEGINNING
 from raftlog.machine.naming import spec_of_class
@@ -316,14 +325,19 @@ async def test_an_http_stream_ends_when_a_first_placement_takes_its_replica(tmp_
         http_of(servers[0], tmp_path, "ada") as ada,
     ):
         node = servers[0].node
-        group = await node.machines.add("store", spec_of_class(KeyValue), KeyValue)
+
+        async def add():
+            with suppress(CallError):  # as during an election
+                return await node.machines.add("store", spec_of_class(KeyValue), KeyValue)
+
+        group = await until(add, 60, interval=0.05)
         await until(lambda: node.serves(group) and node.is_group_serving(group), 60)
-        await ada.put("/kv/before", data="")
+        await ada.put("/kv/before?timeout=60", data="")
         async with ada.get("/events") as events:
             resume = {"Last-Event-ID": (await next_event(events))["id"]}
             await at_leader(servers, "change", PlacementChange(machine="store", replicas=1))
             await events.read()
-        await ada.put("/kv/after", data="")
+        await ada.put("/kv/after?timeout=60", data="")
         async with ada.get("/events", headers=resume) as events:
             assert json.loads((await next_event(events))["data"])["key"] == "after"
 
