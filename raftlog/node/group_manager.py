@@ -202,8 +202,11 @@ class GroupManager:
         """Return a group's state machine class, or None if this node has not loaded the class."""
         if (replica := self._replicas.get(group)) is not None:
             return replica.applier.class_versions.newest
-        listed = self.listed.find(group)
-        return None if listed is None else self._placed_classes.get(GroupId(group - listed.shard))
+        if (listed := self.listed.find(group)) is None:
+            return None
+        loaded = self._placed_classes.get(GroupId(group - listed.shard))
+        # Calls must find the children of a split as soon as the list has them.
+        return self.class_of(listed.birth.parent) if loaded is None and listed.birth else loaded
 
     @property
     def first_machine(self) -> FirstMachine:

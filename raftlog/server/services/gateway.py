@@ -46,6 +46,8 @@ _IDLE_SECONDS = 30.0
 _RETRY_SECONDS = 0.1
 _PATIENCE_SECONDS = 5.0
 """How long a call is offered to the holders again while all of them reject it, as they do during an election."""
+_CHILD_PATIENCE_SECONDS = 60.0
+"""The patience with a new child of a split, whose nodes must first load its state."""
 
 
 class Gateway:
@@ -79,7 +81,7 @@ class Gateway:
     async def run(self, group: GroupId, call: Command | Query) -> Response:
         """Run an authorized call on the first holder that accepts it."""
         clock = asyncio.get_running_loop().time
-        deadline = clock() + _PATIENCE_SECONDS
+        deadline = clock() + (_CHILD_PATIENCE_SECONDS if self._may_be_starting(group) else _PATIENCE_SECONDS)
         while holders := self.holders(group):
             rejections = []
             for address in holders:
@@ -97,6 +99,15 @@ class Gateway:
                 return _failed(f"no node serves {name_of(self._node, group)} now ({reasons})")
             await asyncio.sleep(_RETRY_SECONDS)
         return Response(self._node.no_group_reply(group))
+
+    def _may_be_starting(self, group: GroupId) -> bool:
+        """Return whether a group is a child in a running or recent split, and has served no call of this gateway."""
+        return group not in self._leaders and any(
+            not split.finished_at
+            or self._node.clock.wall() < split.finished_at + _CHILD_PATIENCE_SECONDS * 1e6
+            for split in self._node.machines.listed.splits
+            if split.parent_of(group) is not None
+        )
 
     async def run_at(self, address: str, group: GroupId, call: Command | Query) -> Response:
         """Offer a call to one holder, once."""

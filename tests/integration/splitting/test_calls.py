@@ -22,6 +22,7 @@ from raftlog.client.engine import Engine
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
 from raftlog.machine.state_machine import MACHINE
+from raftlog.node.group_manager import GroupManager
 from raftlog.transport.client.frames import Routing
 from statemachines.kv import KeyValue
 from tests.raftlog.server.services.test_gateway import own_node_at
@@ -276,3 +277,19 @@ async def test_a_removed_parent_does_not_reroute_an_earlier_release_into_all_sha
         with pytest.raises(CallFailed, match="cannot follow the split"):
             await client.call_all_shards(Scores.add_to_all)
         assert await for_all(client, Scores.add) == {2}
+
+
+@cluster_test(machine=Scores)
+async def test_calls_wait_for_children_that_start_slowly(world):
+    reconcile, host = GroupManager._reconcile, follower_of(world)
+
+    async def reconcile_slowly(manager, listed):
+        await asyncio.sleep(10 if listed.groups else 0)
+        return await reconcile(manager, manager.listed)
+
+    with patch.object(GroupManager, "_reconcile", reconcile_slowly):
+        await begin_split(world, "scores", 2)
+        await until(lambda: host.node.machines.listed.groups, 60)
+        assert host.node.machines.class_of(1) is Scores
+        assert not host.node.serves(1)
+        assert await own_node_at(world, host, 0).call(0, Scores.add, "ada") == 1
