@@ -52,11 +52,10 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
 
     copier = StateCopier(parent, lambda: applier.seal is None)
     try:
-        encoded = await copier.run_in_fork(lambda: msgspec.msgpack.encode(divide(applier)))
+        if (fork := await copier.start_fork(lambda: msgspec.msgpack.encode(divide(applier)))) is not None:
+            return msgspec.msgpack.decode(await fork, type=DividedParent)
     except ForkFailed as error:
         raise CallRefused(Code.FAILED_PRECONDITION, f"{error}: check the node's free memory") from None
-    if encoded is not None:
-        return msgspec.msgpack.decode(encoded, type=DividedParent)
     try:
         if (pieces := await copier.serialize()) is not None:
             copy = Applier(applier.class_versions.make, group=parent.group)

@@ -4,7 +4,6 @@ The children do not exist in the log yet. `Wal.adopt_list` creates them from the
 """
 
 import asyncio
-from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
 
@@ -73,8 +72,7 @@ class ChildBuilder:
         """Return once `built` or `failure` is set, or the attempt has ended."""
         while self.built is None and not self.failure:
             try:
-                async for child in self._divide():
-                    await self._store(child)
+                await self._build()
             except _AttemptEnded:
                 return
             except DiskError as error:
@@ -85,25 +83,34 @@ class ChildBuilder:
             except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
                 self.failure = describe_error(error)
 
-    async def _divide(self) -> AsyncIterator[ChildState]:
-        """Yield the children. Stop early if the state is unreadable, so that `run` tries again."""
+    async def _build(self) -> None:
+        """Store the children. Stop early if the state is unreadable, so that `run` tries again."""
         applier, context = self._parent.applier, self._context
         copier = StateCopier(self._parent, self._has_sealed_state)
-        if not await copier.wait_until_readable():
-            return
-        # One fork at a time, because each ends up with its own copy of most of the state.
-        for part in self._division.parts:
-            if (encoded := await copier.run_in_fork(partial(self._divide_in_fork, part))) is None:
-                break
-            for child in msgspec.msgpack.decode(encoded, type=list[ChildState]):
-                yield child
-        else:
+        if not await copier.wait_until_readable() or await self._build_in_forks(copier):
             return
         if (pieces := await copier.serialize()) is None:
             return
         children = self._division.of_snapshot(applier, pieces)
-        while (next_child := await context.offload.run(partial(next, children, None))) is not None:
-            yield next_child
+        while (child := await context.offload.run(partial(next, children, None))) is not None:
+            await self._store(child)
+
+    async def _build_in_forks(self, copier: StateCopier) -> bool:
+        """Store each fork's children while the next fork runs. Return False if the state cannot be forked."""
+        children: list[ChildState] = []
+        # One fork at a time, because each ends up with its own copy of most of the state.
+        for part in self._division.parts:
+            if (fork := await copier.start_fork(partial(self._divide_in_fork, part))) is None:
+                return False
+            try:
+                while children:
+                    await self._store(children.pop(0))
+                children = msgspec.msgpack.decode(await fork, type=list[ChildState])
+            finally:
+                fork.cancel()
+        for child in children:
+            await self._store(child)
+        return True
 
     def _divide_in_fork(self, part: list[int]) -> bytes:
         return msgspec.msgpack.encode(list(self._division.of_copy(self._parent.applier, part)))

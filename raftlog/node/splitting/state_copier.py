@@ -19,11 +19,10 @@ class StateCopier:
         self._replica = replica
         self._is_wanted = is_wanted
 
-    async def run_in_fork(self, work: Callable[[], bytes]) -> bytes | None:
-        """Return the result of `work`, which may destroy the state, or None if the caller should `serialize` instead.
+    async def start_fork(self, work: Callable[[], bytes]) -> asyncio.Future[bytes] | None:
+        """Start `work`, which may destroy the state. Return None if the caller should `serialize` instead.
 
-        Raises:
-            ForkFailed: `work` has raised, or the fork has died.
+        The future raises `ForkFailed` if `work` has raised, or the fork has died.
         """
         context = self._replica.context
         if (
@@ -32,7 +31,8 @@ class StateCopier:
             and self._replica.size > SMALL_STATE
             and await self.wait_until_readable(for_fork=True)
         ):
-            return await forker.begin(work, urgent=True)
+            # The fork must be reaped even if its result is no longer wanted.
+            return asyncio.shield(forker.begin(work, urgent=True))
         return None
 
     async def serialize(self) -> list[bytes] | None:
