@@ -45,7 +45,7 @@ test: $(STAMP) ## the quick tests (ARGS="tests/raftlog/core -k vote" runs what i
 	@$(PYTEST) $(or $(ARGS),-m "not medium and not slow and not accept")
 
 test-slow: $(STAMP) ## the tests that `make test` leaves out because they take long
-	@$(PYTEST) -m "(medium or slow) and not accept" $(ARGS)
+	@$(PYTEST) -m "(medium or slow) and not accept" --file-times="$(or $(FILE_TIMES),/dev/null)" $(ARGS)
 
 test-lowest: $(STAMP) ## the demonstration and some tests with the oldest dependencies that pyproject.toml allows
 	@$(RUN) tests/tooling/lowest.py
@@ -62,7 +62,7 @@ rehearse: $(STAMP) ## one minute of the deployment guide's cluster under untidy 
 soak: $(STAMP) ## the simulator on both tiers until told to stop (ARGS="--workers 2"); REHEARSE=8h runs the production rehearsal instead
 	@$(RUN) -m jepsen_like $(if $(REHEARSE),rehearse --duration $(REHEARSE),soak) $(ARGS)
 
-accept: $(STAMP) ## the judged points in full length
+accept: $(STAMP) ## the judged points and the campaigns in full length
 	@$(RUN) -m pytest -m accept -o faulthandler_timeout=3600 $(ARGS)
 
 check: $(STAMP) ## the gate: format, lint, types of the source, import contracts, generated code, traps

@@ -1,11 +1,15 @@
-"""Settings for all tests: hypothesis profiles, event loops, the limit on virtual time, and `--rewrite`."""
+"""Settings for all tests: hypothesis profiles, event loops, the limit on virtual time, and options."""
 
 import asyncio
+import gc
 import inspect
 import os
 import signal
 import sys
+from collections import Counter
 from importlib import import_module
+from itertools import chain
+from pathlib import Path
 
 import pytest
 import uvloop
@@ -54,8 +58,36 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add `--rewrite`, which regenerates the recorded output of golden scripts and leaves `expect` lines unchanged."""
+    # `--rewrite` regenerates the recorded output of golden scripts and leaves `expect` lines unchanged.
     parser.addoption("--rewrite", action="store_true", help="write the records of the golden scripts anew")
+    parser.addoption(
+        "--file-times", metavar="PATH", help="list the slowest test files, and copy the list to PATH"
+    )
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection():
+    """Pause garbage collection, which would take a sixth of the time in which each worker imports the tests."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.enable()
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    """List the 25 test files that took longest, including their fixtures."""
+    path = config.getoption("--file-times")
+    if path is None or hasattr(config, "workerinput"):
+        return
+    seconds = Counter()
+    for report in chain.from_iterable(terminalreporter.stats.values()):
+        if isinstance(report, pytest.TestReport):
+            seconds[report.fspath.removeprefix("tests/")] += report.duration
+    table = f"Seconds per test file, of {seconds.total():.0f} in all workers:\n"
+    table += "".join(f"{spent:4.0f} {file}\n" for file, spent in seconds.most_common(25))
+    terminalreporter.write(table)
+    Path(path).write_text(table, encoding="utf-8")
 
 
 @pytest.hookimpl(tryfirst=True)

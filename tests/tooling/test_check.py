@@ -39,7 +39,10 @@ def test_no_check_writes_to_the_sources() -> None:
 @pytest.mark.parametrize("failing, code", [("none", 0), ("check", 1), ("test-slow", 1)])
 def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, failing: str, code: int) -> None:
     make = tmp_path / "make"
-    make.write_text(f'#!/bin/sh\nshift 4\necho "ran $*"\n[ "$1" != {failing} ]\n')  # after the options
+    times = '[ "$1" = test-slow ] && echo times >"$FILE_TIMES"'
+    make.write_text(
+        f'#!/bin/sh\nshift 4\necho "ran $*"\n{times}\n[ "$1" != {failing} ]\n'
+    )  # after the options
     make.chmod(0o755)
     for program in ("micromamba", "apt-get", "id"):  # or the test would install programs
         (tmp_path / program).symlink_to(shutil.which("false"))
@@ -55,4 +58,4 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
     parts = ["check site sim", "test", "test-slow", "rehearse", "test-lowest test-pythons"]
     ends = [f"make {part}: exit code {int(part.split()[0] == failing)}" for part in parts]
     lines = [line.partition(" after ")[0] for line in done.stdout.splitlines()]
-    assert lines == [*(f"ran {part}" for part in parts), *ends]
+    assert lines == [*(f"ran {part}" for part in parts), *ends, "times"]
