@@ -50,7 +50,7 @@ def test_other_systems_are_measured_where_they_are_installed(system: str, tmp_pa
     assert report["missing"] == []
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_every_process_is_profiled(tmp_path: Path) -> None:
     arguments = shlex.split("--only yardstick --load '64 callers' --seconds 0.2 --profile")
     done = CliRunner().invoke(main, [*arguments, str(tmp_path)])
@@ -60,14 +60,14 @@ def test_every_process_is_profiled(tmp_path: Path) -> None:
     assert all(name in done.stdout for name in names)
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_shards_are_measured(tmp_path: Path) -> None:
     (share,) = run_for_json(tmp_path, shards.main, "--nodes 3 --shards 2 --rounds 1 --seconds 0.5")
     assert list(share["micros"]) == ["single", "batched", "bulk"]
     assert share["disk_bytes"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_pauses_are_measured_behind_a_network(tmp_path: Path) -> None:
     try:
         check_namespace_support()
@@ -81,7 +81,7 @@ def test_pauses_are_measured_behind_a_network(tmp_path: Path) -> None:
     assert min(row["p50_ms"] for row in rows) >= 40, "a write takes two round trips"
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_a_simulated_cluster_is_repaired() -> None:
     done = CliRunner().invoke(large_cluster.main, ["--nodes=6", "--shards=10", "--json"])
     assert json.loads(done.stdout)["replicas of the lost node"] == 5
@@ -102,14 +102,14 @@ def test_a_system_that_is_not_installed_is_named_with_what_it_needs(
     assert "etcd is not measured, because it is not installed: apt install etcd-server" in done.output
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_two_checkouts_are_compared_under_every_load(tmp_path: Path) -> None:
     rows = run_for_json(tmp_path, against.main, f"{ROOT} --rounds 1 --seconds 0.2")
     assert [row["workload"] for row in rows] == [load.name for load in STANDARD]
     assert all(row["here"] > 0 < row["there"] and row["work"]["least"] > 0 for row in rows)
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_reads_of_every_level_are_measured(tmp_path: Path) -> None:
     rows = run_for_json(tmp_path, reads.main, "--rounds 1 --seconds 0.2")
     expected = [(way.name, load.name) for load in READS for way in reads.READ_PATHS]
@@ -135,7 +135,7 @@ def test_the_death_of_a_leader_is_measured(tmp_path: Path) -> None:
     assert 0 < found["median"] <= found["most"]
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_a_leadership_transfer_is_measured(tmp_path: Path) -> None:
     found = run_for_json(tmp_path, failover.main, "--times 2 --transfer")
     assert (found["times"], found["failed"], found["detection"]) == (2, 0, None)

@@ -1,4 +1,4 @@
-"""Runs the test of each example, and (`make accept`) its README from a wheel in an empty environment."""
+"""Runs the tests of some examples. `make accept` runs the others, and each README in an empty environment."""
 
 import os
 import re
@@ -14,8 +14,10 @@ import pytest
 
 from tests.jepsen_like.user.pytest_subprocess import REMOVED_VARIABLES
 from tests.support import ROOT
+from tests.support.seeds import sampled
 
 EXAMPLES = sorted(each.parent.name for each in (ROOT / "examples").glob("*/pytest.ini"))
+SAMPLE = ["etcd", "orders", "sqlalchemy_orders", "web_service"]
 OWN_PACKAGES = ["windowed_count"]
 """Those that need more than the project's environment has."""
 START_SECONDS = 120
@@ -47,7 +49,7 @@ def test_every_folder_is_listed_and_has_its_test() -> None:
 
 @pytest.mark.real
 @pytest.mark.slow
-@pytest.mark.parametrize("example", EXAMPLES)
+@pytest.mark.parametrize("example", sampled(EXAMPLES, SAMPLE))
 def test_its_own_test_passes(example: str, tmp_path: Path) -> None:
     folder, environment = copy_of(example, tmp_path), plain_environment()
     if example in OWN_PACKAGES:

@@ -8,6 +8,7 @@ from jepsen_like.mutants.patching import planted
 from jepsen_like.mutants.table import find_table, read_table
 from tests.mutation.own_tests import failing
 from tests.support import ROOT
+from tests.support.seeds import sampled
 
 TABLE = read_table(find_table(None))
 CHECKERS = read_table(ROOT / "tests/jepsen_like/check/mutants.toml")
@@ -21,15 +22,21 @@ GUARDED = [
     for mutant in TABLE.mutants + CHECKERS.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MODELS.mutants
     if mutant.scripts or mutant.tests
 ]
-UNGUARDED = [
+QUICKLY_GUARDED = [
+    mutant
+    for mutant in GUARDED
+    if not mutant.tests or not all(":check_oracles" in test for test in mutant.tests)
+]
+"""The other guarded mutants each need a whole simulation, which tests the simulator's oracles."""
+OTHERS = [
     mutant
     for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MAINTENANCE.mutants + SPLITS.mutants
-    if mutant not in GUARDED
+    if mutant not in QUICKLY_GUARDED
 ]
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("mutant", GUARDED, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", sampled(GUARDED, QUICKLY_GUARDED), ids=lambda mutant: mutant.name)
 def test_a_planted_bug_makes_its_scripts_and_tests_fail(mutant: Mutant) -> None:
     with planted(mutant):
         assert failing(mutant) == [*mutant.scripts, *mutant.tests]
@@ -42,7 +49,7 @@ def test_planted_bugs_are_removed_afterwards() -> None:
         assert failing(mutant) == []
 
 
-@pytest.mark.parametrize("mutant", UNGUARDED, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", OTHERS, ids=lambda mutant: mutant.name)
 def test_every_other_mutant_fits_the_code(mutant: Mutant) -> None:
     with planted(mutant):
         pass

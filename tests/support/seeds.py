@@ -1,4 +1,4 @@
-"""`few`, which splits the seeds or cases of a parametrized test by the suite that runs them."""
+"""`few` and `sampled`, which split the seeds or cases of a parametrized test by the suite that runs them."""
 
 import pytest
 
@@ -23,3 +23,9 @@ def few(cases, quick, *, sample=None):
         )
         for place, case in enumerate(cases)
     ]
+
+
+def sampled(cases, sample):
+    """Return pytest parameters for `cases`, leaving those that are not in `sample` to `make accept`."""
+    assert all(case in cases for case in sample), "the sample has an unknown case"
+    return [case if case in sample else pytest.param(case, marks=pytest.mark.accept) for case in cases]

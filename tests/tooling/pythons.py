@@ -38,7 +38,9 @@ TESTS = (
 FEW_TESTS = (
     "tests/raftlog/checks/diagnosis/test_causes.py",
     "tests/raftlog/machine/test_typed_machine.py",
-    "tests/jepsen_like/user/test_simulate.py",
+    "tests/jepsen_like/user/test_simulate.py::test_errors_of_the_users_code_are_reported_with_their_line",
+    "tests/jepsen_like/user/test_simulate.py::test_a_command_that_writes_a_file_is_reported_and_writes_nothing",
+    "tests/jepsen_like/user/test_simulate.py::test_afterwards_is_called_through_every_recovered_node",
 )
 FEW_TOOLS = ("hypothesis", "pytest")
 """Name prefixes of the development tools that `FEW_TESTS` need."""

@@ -24,6 +24,7 @@ from tests.integration.placement.test_client import IN_SHARD
 from tests.support.cluster import client_of, cluster_test, run_cluster
 from tests.support.placement import add_placed, change_placement, group_leader
 from tests.support.polling import until
+from tests.support.seeds import few
 
 
 @pytest.fixture
@@ -61,7 +62,7 @@ def test_a_subscription_has_one_stream_per_node_that_it_needs(services, replicas
     run_cluster(scenario)
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 8))])
+@pytest.mark.parametrize("seed", few(range(1, 8), 1, sample=2))
 def test_every_event_arrives_once_while_nodes_crash_and_shards_move(monkeypatch, seed):
     """The model is the list of acknowledged keys. With odd seeds, one node acts like an earlier release."""
     random, decode = Random(seed), subscriptions._decode_request

@@ -9,6 +9,7 @@ import pytest
 from tests.integration.processes.kv_processes import TIMEOUT, KeyValueProcesses, NodeEnded, seeded_random
 from tests.integration.processes.load import Load, missing
 from tests.integration.processes.store import open_store
+from tests.support.seeds import sampled
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -52,7 +53,7 @@ async def find_first_loss(directory: Path, disk: str, rounds: int, random: Rando
 
 
 @pytest.mark.parametrize("rounds", [2, pytest.param(20, marks=pytest.mark.accept)])
-@pytest.mark.parametrize("disk", ["local", "volatile"])
+@pytest.mark.parametrize("disk", sampled(["local", "volatile"], ["volatile"]))
 def test_every_acknowledged_write_survives_the_death_of_all_processes(
     disk: str, rounds: int, tmp_path: Path
 ) -> None:

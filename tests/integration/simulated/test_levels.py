@@ -12,6 +12,7 @@ from raftlog.machine.calls import CallError
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import KeyValue
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test, run_cluster
+from tests.support.seeds import sampled
 
 READS = 200
 SLOW = NetworkConditions(delay=(100, 10_000))
@@ -68,7 +69,7 @@ def versions_lost(seed: int, level: Callable[[int], Level]) -> tuple[int, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", sampled(range(4), [0, 1]))
 @pytest.mark.parametrize(
     "level", [Level.at_least, lambda _: Level.LINEARIZABLE], ids=["at least", "linearizable"]
 )

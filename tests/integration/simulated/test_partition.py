@@ -28,7 +28,7 @@ NO_MAJORITY = "a majority of the nodes cannot be reached"
 
 @pytest.mark.medium
 @pytest.mark.parametrize("alone", [leader_of, follower_of])
-@pytest.mark.parametrize("seed", few(range(12), 2))
+@pytest.mark.parametrize("seed", few(range(12), 2, sample=4))
 @cluster_test(machine=KeyValue)
 async def test_an_isolated_node_answers_no_read_and_accepts_no_write(
     world: SimulatedCluster, seed: int, alone: Callable[[SimulatedCluster], Host]

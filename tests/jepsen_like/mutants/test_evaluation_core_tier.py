@@ -41,16 +41,16 @@ def run_campaign(*names: str, seeds: int) -> MutationReport:
 
 
 @pytest.mark.slow
-def test_the_intended_oracle_kills_each_of_these_mutants_within_a_few_seeds() -> None:
-    report = run_campaign(*ORACLE_OF_MUTANT, seeds=30)
+@pytest.mark.parametrize("count", [2, pytest.param(len(ORACLE_OF_MUTANT), marks=pytest.mark.accept)])
+def test_the_intended_oracle_kills_each_of_these_mutants_within_a_few_seeds(count: int) -> None:
+    expected = dict(list(ORACLE_OF_MUTANT.items())[:count])
+    report = run_campaign(*expected, seeds=30)
     killed = {each.mutant.name: each.oracle for each in report.results}
-    assert killed == ORACLE_OF_MUTANT, (
-        "replay with `python -m jepsen_like mutants --tier core --span 12s --seeds 30`"
-    )
+    assert killed == expected, "replay with `python -m jepsen_like mutants --tier core --span 12s --seeds 30`"
     assert not report.clean_failures
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_harness_mutants_are_killed() -> None:
     report = run_campaign(*HARNESS_MUTANTS, seeds=10)
     survived = [each.mutant.name for each in report.results if each.fate != "killed"]

@@ -85,7 +85,9 @@ def test_every_bug_of_the_page_is_reported_as_it_says(page: str, tmp_path: Path)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page, more", [("mistakes.md", 0), ("simulate.md", 2)])
+@pytest.mark.parametrize(
+    "page, more", [pytest.param("mistakes.md", 0, marks=pytest.mark.accept), ("simulate.md", 2)]
+)
 @pytest.mark.parametrize("seeds", [1, pytest.param(2, marks=pytest.mark.accept)])
 def test_the_corrected_machines_and_the_other_examples_pass(page, more, seeds, tmp_path) -> None:
     """`more`: the tests of files that have several."""

@@ -8,7 +8,7 @@ from jepsen_like.workloads.kv_transactions import RECORDED, Contents, SmallSlice
 
 
 @pytest.mark.parametrize(
-    "seeds", [pytest.param(2, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.accept)]
+    "seeds", [pytest.param(1, marks=pytest.mark.slow), pytest.param(100, marks=pytest.mark.accept)]
 )
 @pytest.mark.parametrize("workload", [kv_transactions, kv_history], ids=["present", "past"])
 def test_transactions_are_atomic_and_linearizable_under_faults(seeds: int, workload) -> None:

@@ -26,6 +26,7 @@ from tests.support.cluster import (
     submit,
     wait_for_leader,
 )
+from tests.support.seeds import sampled
 
 
 class SoldOut(MachineError):
@@ -120,7 +121,9 @@ def test_the_state_between_two_commands_of_one_entry_can_be_read_and_restored(sh
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("steps", [1, 2, 8, 9, 10, 11, 12, 75, 160, 161, 163, 250, 302, 303, 305])
+@pytest.mark.parametrize(
+    "steps", sampled([1, 2, 8, 9, 10, 11, 12, 75, 160, 161, 163, 250, 302, 303, 305], [1, 10, 161, 305])
+)
 def test_the_search_finds_what_a_walk_through_all_commands_does(shop, steps) -> None:
     archive = Archive(shop)
     changing = [each for each in archive.commands() if each.outcome == "ok"]

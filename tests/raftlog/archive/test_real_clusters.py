@@ -231,6 +231,7 @@ def test_no_table_is_restored_ahead_of_its_topic_whatever_the_clocks_say(tmp_pat
         assert found == sorted(found, reverse=True)
 
 
+@pytest.mark.accept
 def test_a_cluster_that_is_lost_under_faults_is_restored_to_any_moment(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr(archive_faults, "MAX_LAG_SECONDS", TIMEOUT)  # this machine may be busy
     with raft_cluster(tmp_path, machine=archive_faults.MACHINES) as cluster:

@@ -15,6 +15,7 @@ from raftlog.checks.replicas import Replicas
 from statemachines.bank import Bank
 from statemachines.lock import Locks
 from tests.raftlog.checks import buggy_machines as m
+from tests.support.seeds import sampled
 
 
 def fewest(machine: type[Machine], **options: Any) -> tuple[str, list[str]]:
@@ -123,7 +124,9 @@ def test_numbers_that_the_machine_counts_are_lowered() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("machine", [m.Parser, m.Countdown, m.Settings, m.Playlists, Bank, Locks])
+@pytest.mark.parametrize(
+    "machine", sampled([m.Parser, m.Countdown, m.Settings, m.Playlists, Bank, Locks], [m.Parser, Locks])
+)
 def test_machines_without_a_mistake_pass(machine: type[Machine]) -> None:
     check_machine(machine)
 

@@ -14,7 +14,7 @@ from jepsen_like.check import History, Verdict, check_bank, check_list_append
 from raftlog import CallUnknown
 from statemachines.sql import dbapi
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = [pytest.mark.real, pytest.mark.accept]
 
 ACCOUNTS = range(6)
 TOTAL = 600

@@ -18,7 +18,7 @@ BEGIN = [Statement(text) for text in BEGINNING]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", few(range(40), quick=2, sample=10))
+@pytest.mark.parametrize("seed", few(range(40), quick=2, sample=3))
 def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> None:
     random = Random(seed)
     commands = [encode_call(Impatient.execute, BEGIN)]
@@ -51,7 +51,7 @@ def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> 
     "seeds, span",
     [
         ([1], "5s"),
-        pytest.param(2, "15s", marks=pytest.mark.slow),
+        pytest.param(2, "15s", marks=pytest.mark.accept),
         pytest.param(20, "30s", marks=pytest.mark.accept),
     ],
 )

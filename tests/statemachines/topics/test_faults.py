@@ -8,7 +8,7 @@ import pytest
 
 from statemachines.topics import Topics
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = [pytest.mark.real, pytest.mark.accept]
 
 PARTITIONS = 3
 

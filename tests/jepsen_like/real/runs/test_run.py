@@ -22,7 +22,7 @@ TRIES = 3
 
 
 @pytest.mark.real
-@pytest.mark.slow
+@pytest.mark.accept
 def test_the_real_command_passes_with_losses_of_power(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -35,7 +35,7 @@ def run_seed(seed: int) -> Run:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("batch", few(range(BATCHES), 1))
+@pytest.mark.parametrize("batch", few(range(BATCHES), 1, sample=1))
 def test_every_invariant_holds_in_each_run(batch: int) -> None:
     runs = [run_seed(seed) for seed in range(1 + batch, 1 + SEEDS, BATCHES)]
     counts = sum((Counter(finished.coverage) for finished in runs), Counter[str]())

@@ -19,7 +19,7 @@ from jepsen_like.sim.explore.steps import StepCache, StepResult
 from tests.golden.harness.script import ScriptFailed, run
 from tests.jepsen_like.sim.explore.planted_bugs import KILLS, Kill, hunt
 from tests.support import ROOT
-from tests.support.seeds import few
+from tests.support.seeds import few, sampled
 
 SMALL = msgspec.structs.replace(SCOPES["two-nodes"], name="small", timeouts=2)
 SHARED_INVARIANTS = ("I1", "I4", "I6", "I7", "I9", "I11")
@@ -27,7 +27,11 @@ SHARED_INVARIANTS = ("I1", "I4", "I6", "I7", "I9", "I11")
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("kill", few(KILLS, 3), ids=lambda kill: f"{kill.mutant}-{kill.scope}")
+@pytest.mark.parametrize(
+    "kill",
+    sampled(KILLS, {kill.oracle: kill for kill in KILLS if not kill.deep}.values()),
+    ids=lambda kill: f"{kill.mutant}-{kill.scope}",
+)
 def test_a_planted_bug_is_found(kill: Kill) -> None:
     report = hunt(kill)
     again = f"python -m tests.jepsen_like.sim.explore.planted_bugs {kill.mutant}"
@@ -38,7 +42,7 @@ def test_a_planted_bug_is_found(kill: Kill) -> None:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("name", few(SCOPES, 1))
+@pytest.mark.parametrize("name", sampled(SCOPES, list(SCOPES)[::3]))
 def test_code_without_planted_bugs_breaks_no_invariant(name: str) -> None:
     report = Search(SCOPES[name], recover_each=300).run(max_states=8_000)
     again = f"python -m jepsen_like explore --scope {name} --max-states 8000"
@@ -98,7 +102,7 @@ def test_remembered_steps_equal_steps_that_are_run_again() -> None:
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "kill",
-    few([kill for kill in KILLS if kill.oracle in SHARED_INVARIANTS and not kill.deep], 1),
+    few([kill for kill in KILLS if kill.oracle in SHARED_INVARIANTS and not kill.deep], 1, sample=3),
     ids=lambda kill: kill.mutant,
 )
 def test_the_golden_script_of_a_path_fails_at_the_same_place(kill: Kill) -> None:

@@ -13,6 +13,7 @@ from jepsen_like.sim.swarm import FIRST_PLACEMENT_SEED, draw
 from jepsen_like.sim.swarm.placement import with_scenario
 from tests.jepsen_like.sim.node.plan_builders import SECOND, plan
 from tests.support import ROOT
+from tests.support.seeds import few
 
 MUTANTS = read_table(ROOT / "tests/mutation/placement_mutants.toml").mutants
 LIGHT = Workload(clients=1, rate=1.0, keys=2)
@@ -74,7 +75,9 @@ def test_a_scenario_runs_to_its_end(how: ScenarioName) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "mutant", [mutant for mutant in MUTANTS if mutant.focus.scenario], ids=lambda mutant: mutant.name
+    "mutant",
+    few([mutant for mutant in MUTANTS if mutant.focus.scenario], 0, sample=2),
+    ids=lambda mutant: mutant.name,
 )
 def test_a_scenario_finds_its_planted_bug(mutant: Mutant) -> None:
     assert mutant.focus.scenario is not None
@@ -83,7 +86,7 @@ def test_a_scenario_finds_its_planted_bug(mutant: Mutant) -> None:
     assert mutant.is_killed_by(result.oracle, result.problem), f"{result.oracle}: {result.problem}"
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 @pytest.mark.parametrize(
     "name, fault",
     [

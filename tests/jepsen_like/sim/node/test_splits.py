@@ -12,6 +12,7 @@ from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import decode, encode
 from jepsen_like.sim.swarm import SPLIT_SEEDS, draw
 from tests.support import ROOT
+from tests.support.seeds import sampled
 
 MUTANTS = read_table(ROOT / "tests/mutation/split_mutants.toml").mutants
 FOUND_BY = {
@@ -54,7 +55,7 @@ def test_a_split_with_a_crash_and_a_restore_passes_and_can_be_repeated() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", sampled(MUTANTS, MUTANTS[:2]), ids=lambda mutant: mutant.name)
 def test_a_seed_finds_each_planted_bug(mutant: Mutant) -> None:
     plans = filter(mutant.focus.admits, (draw(seed, "node") for seed in count(FOUND_BY[mutant.name])))
     with planted(mutant):

@@ -33,7 +33,7 @@ async def try_crash_states(scenario: Scenario, groups: int, seed: int, *, syncs:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("case", few([*SCENARIOS, *range(80)], 14, sample=len(SCENARIOS) + 16))
+@pytest.mark.parametrize("case", few([*SCENARIOS, *range(80)], 14, sample=len(SCENARIOS) + 4))
 async def test_nothing_acknowledged_is_lost(case: str | int) -> None:
     scenario, groups = SCENARIOS[case] if isinstance(case, str) else random_scenario(case)
     tried = await try_crash_states(scenario, groups, seed=case if isinstance(case, int) else 1)
@@ -49,7 +49,7 @@ async def test_without_syncs_something_is_lost(case: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", few(range(60), 0, sample=15))
+@pytest.mark.parametrize("seed", few(range(60), 0, sample=6))
 async def test_many_random_steps_lose_nothing(seed: int) -> None:
     scenario, groups = random_scenario(seed, steps=100)
     await scenario(TrackedStorage(seed, groups=groups))

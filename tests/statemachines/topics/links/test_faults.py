@@ -18,6 +18,7 @@ from statemachines.topics.links.restore_check import mark_undone
 from statemachines.topics.links.table_source import TableSource
 from statemachines.topics.links.worker import LinkEnd
 from tests.statemachines.topics.links.in_process_cluster import FakeLinkCluster, replayed
+from tests.support.seeds import sampled
 
 pytestmark = pytest.mark.virtual_time
 WRITES = [
@@ -72,7 +73,7 @@ def followed(seed, **options):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("order", list(permutations(["sql", "topics"])), ids="-then-".join)
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3))])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3], [1]))
 async def test_the_topic_has_each_change_once_also_after_restores(seed, order):
     world, write = followed(seed)
     if seed % 3:  # else the backup is taken during the snapshot
@@ -143,7 +144,7 @@ async def test_ends_that_are_too_far_apart_meet_by_a_new_snapshot(order):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("order", list(permutations(["copy", "topics"])), ids="-then-".join)
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3))])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3], [1]))
 async def test_the_table_has_each_record_once_also_after_restores(seed, order):
     world, numbers = FakeLinkCluster(seed, faults=0.15), count()
     world.sql("create table t (n integer check (n % 3 > 0))", db="copy")

@@ -39,6 +39,7 @@ def records(client, topic):
     return found
 
 
+@pytest.mark.accept
 @pytest.mark.raft_cluster(machine=list(MACHINES))
 def test_a_table_that_is_written_while_leaders_are_killed_is_replayed(raft_cluster):
     follow_and_replay(raft_cluster, rows=6000, kills=2)

@@ -43,6 +43,7 @@ def test_a_command_fails_on_one_node_and_another_on_all(machine: MachineName) ->
     assert (seen.run.coverage["effect/fenced"], len(seen.simulation.world.first.skipped)) == (1, 1)
 
 
+@pytest.mark.accept
 @pytest.mark.parametrize("machine", MACHINES)
 def test_a_run_can_be_repeated(machine: MachineName) -> None:
     made = scene(machine, Kill(at=START, nodes=("n1",), down=SECOND))

@@ -11,6 +11,7 @@ from jepsen_like.sim.plan import Placing, Plan, Workload
 from jepsen_like.sim.swarm import FIRST_MAINTENANCE_SEED, draw, has_maintenance
 from tests.jepsen_like.sim.node.plan_builders import SECOND, plan
 from tests.support import ROOT
+from tests.support.seeds import sampled
 
 MUTANTS = read_table(ROOT / "tests/mutation/maintenance_mutants.toml").mutants
 
@@ -46,7 +47,7 @@ def test_the_cluster_heals_itself(how: MaintenanceName, is_placed: bool, effect:
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", sampled(MUTANTS, MUTANTS[:1]), ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant) -> None:
     with planted(mutant):
         result = run(maintained(mutant.focus.maintenance, is_placed=mutant.focus.placement))
