@@ -77,7 +77,7 @@ class JournalSubscribers:
                     _Bookmark(str(batch.position), dict(lengths), _replaced_parents(world))
                 )
         except Compacted as compacted:
-            if not _may_lack_events(world):
+            if not _may_lack_events(world, caller):
                 raise Violation(
                     "G18", f"the retained position {start.position} is rejected: {compacted}"
                 ) from None
@@ -91,11 +91,14 @@ def _replaced_parents(world: World) -> int:
     return sum(len(split.seals) for split in world.listed.splits)
 
 
-def _may_lack_events(world: World) -> bool:
+def _may_lack_events(world: World, caller: Caller) -> bool:
     """Return whether parents have reached their age limit, or a replica may have skipped entries for a snapshot."""
     if any(split.finished_at and split.keep_parents <= world.plan.span for split in world.listed.splits):
         return True
     counts = world.trace.counts
+    # A damaged node gets a snapshot even if the plan has none, and a probe cannot turn to another node.
+    if caller.probed_host is not None and counts["fault/damage"] and counts["event/snapshot-installed"]:
+        return True
     return bool(
         world.plan.snapshot.entries and (counts["event/snapshot-installed"] or counts["fault/damage"])
     )
