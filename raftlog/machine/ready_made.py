@@ -85,6 +85,10 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             standing surplus sync topics transactions unstable waits withdraw
         """,
         (0, 3): "end_joining link_inputs phase",
+        (0, 4): """
+            add_written_partitions announce_leader awaited_instructions confirm_instructions
+            has_restoring_offsets next_instructions record_groups
+        """,
     },
 }
 """By defining module and release: names and aliases of methods, event types, and routes as `METHOD:PATH`."""

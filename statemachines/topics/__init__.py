@@ -1,12 +1,13 @@
 """Kafka-compatible topics, partitions, consumer groups and transactions on the replicated log.
 
 - `machine`: the state machine `Topics`. Start here. Its argument and result types are in `messages`.
-- `topic`, `partition`, `segments`, `append_buffer`: record storage, from the top down.
+- `store`, `topic`, `partition`, `segments`, `append_buffer`: record storage, from the top down.
 - `batch`, `records`, `compression`: Kafka's record batch format.
 - `consumer_groups`, `transactions`, `link_state`, `ids`: the rest of the replicated state.
 - `fetch`, `isolation`: reading records. `compaction`: log compaction. `snapshot`: the snapshot format.
 - `settings`, `errors`, `roles`: topic configs, Kafka's error codes, and access control.
 - `kafka`: the front end that speaks Kafka's wire protocol.
+- `spread`: topics whose partitions are in further Raft groups.
 - `links`: connectors between topics and other state machines.
 - `cli`, `console`: the `raftlog topics` command and the console page.
 """

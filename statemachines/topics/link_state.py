@@ -19,6 +19,7 @@ import msgspec
 from raftlog import Context
 from statemachines.topics.batch import check_batch
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.settings import SPREAD
 from statemachines.topics.topic import Topic
 
 KEEP_MS = 3_600_000
@@ -281,6 +282,12 @@ class Links:
             raise _invalid_request(f"there are {MAX_LINKS} links, which is the most")
         if isinstance(link, FillLink) and link.topic not in self._topics:
             raise TopicsError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {link.topic!r}")
+        for name in (link.topic, link.written):
+            if name in self._topics and self._topics[name].logs:
+                raise _invalid_request(
+                    f"{name!r} is spread over several groups, which connectors do not support: use a topic that you "
+                    f"create with the setting {SPREAD}=false, or let a connector create the topic that it writes"
+                )
         links = [state.link for state in self.by_name.values()]
         for other_link in links if isinstance(link, TableLink) else ():
             if isinstance(other_link, TableLink) and other_link.topic == link.topic:
@@ -344,7 +351,7 @@ class Links:
     def inputs(self) -> dict[str, int]:
         """Return the sum of the last stable offsets of the topic that each `FillLink` reads, by link id."""
         return {
-            state.id: sum(part.stable for part in self._topics[state.link.topic].partitions)
+            state.id: sum(part.stable for part in self._topics[state.link.topic].partitions.values())
             for state in self.by_name.values()
             if isinstance(state.link, FillLink)
         }
@@ -357,7 +364,7 @@ class Links:
         """Mark the end offsets of each topic that fills a table. After a restore, the table may be ahead of them."""
         for state in self.by_name.values():
             if isinstance(state.link, FillLink):
-                ends = [part.end for part in self._topics[state.link.topic].partitions]
+                ends = [part.end for part in self._topics[state.link.topic].partitions.values()]
                 earlier = [mark for mark in state.marks if mark.appended != self._appended]
                 state.marks = [*earlier[1 - _MAX_MARKS :], Mark(self._appended, ends)]
 

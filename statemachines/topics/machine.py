@@ -1,7 +1,7 @@
 """`Topics`, the state machine that holds Kafka topics, consumer groups, transactions and links.
 
 The front end in `kafka` translates Kafka requests into these commands and queries. Most methods validate their
-arguments and delegate to `Partition`, `Group`, `Transactions` or `Links`.
+arguments and delegate to `TopicStore`, `Group`, `Transactions`, `Links` or `Outboxes`.
 
 Replicas compare the results of commands, including error messages. A change in behaviour therefore depends on
 `_active_version` or on the feature level.
@@ -10,18 +10,17 @@ Replicas compare the results of commands, including error messages. A change in 
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from operator import itemgetter
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from raftlog import Context, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch
-from statemachines.topics.compaction import CompactionProcess
 from statemachines.topics.consumer_groups import Committed, Group, Joining, Phase, Reader, Standing
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.fetch import ReadPlan, run_reads
 from statemachines.topics.ids import IdSource
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.messages import (
@@ -37,10 +36,15 @@ from statemachines.topics.messages import (
 from statemachines.topics.partition import Partition
 from statemachines.topics.settings import (
     KAFKA_DEFAULTS_LEVEL,
-    max_batch_bytes,
+    SPREAD,
     require_version_2,
+    split_spread_option,
     validate_setting,
+    validate_spread_settings,
 )
+from statemachines.topics.spread.instructions import Delivery, Ends, Receipt
+from statemachines.topics.spread.outboxes import Leader, Outboxes, RecordGroupView, SavedOutboxes
+from statemachines.topics.store import TopicStore
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import (
     Claim,
@@ -117,16 +121,16 @@ class Topics(Machine):
     after_undo = "statemachines.topics.links.restore_check:mark_undone"
 
     def __init__(self) -> None:
-        self._folder: RecordFolder | None = None
+        self._store = TopicStore(has_catalog=True)
         self._brokers: dict[int, Broker] = {}
-        self._topics: dict[str, Topic] = {}
+        self._topics = self._store.topics
         self._groups: dict[str, Group] = {}
         self._ids = IdSource()
-        self._transactions = Transactions(self._topics, self._groups, self._ids)
+        self._outboxes = Outboxes(self._topics)
+        self._transactions = Transactions(self._topics, self._groups, self._ids, self._outboxes)
         self._links = Links(self._topics)
         self._deleted = 0
         """The highest producer id that may have written to a topic that is now deleted."""
-        self._compacting: CompactionProcess | None = None
         self._active_version = self.version
         """The version of this class that all nodes support, as of the entry being applied."""
 
@@ -156,16 +160,26 @@ class Topics(Machine):
         """Create a topic."""
         require_version_2(settings, self._active_version)
         self.may_create(name, partitions, settings)
+        is_spread, settings = self._spread_option(settings)
+        logs = self._outboxes.deal([], partitions) if is_spread else []
         born = self._ids.generate(context) if self._active_version >= 3 else 0
         topic = self._topics[name] = Topic(settings, born)
-        self._add_partitions(topic, partitions, context)
+        if is_spread:
+            topic.logs = logs
+            self._outboxes.define(name, self._deleted)
+        else:
+            self._add_partitions(topic, partitions, context)
 
     @command(errors=[TopicsError])
     def extend(self, context: Context, name: str, partitions: int) -> None:
         """Increase a topic's number of partitions to `partitions`."""
         self.may_extend(name, partitions)
         topic = self._topics[name]
-        self._add_partitions(topic, partitions - len(topic.partitions), context)
+        if topic.logs:
+            topic.logs = self._outboxes.deal(topic.logs, partitions - topic.count)
+            self._outboxes.define(name, self._deleted)
+        else:
+            self._add_partitions(topic, partitions - topic.count, context)
 
     @command(errors=[TopicsError])
     def configure(self, name: str, settings: dict[str, str | None]) -> None:
@@ -176,23 +190,24 @@ class Topics(Machine):
         changed = {**topic.settings, **settings}
         topic.settings = {key: value for key, value in changed.items() if value is not None}
         topic.apply_cleanup_policy()
+        self._outboxes.define(name, self._deleted)
 
     @command(errors=[TopicsError])
     def delete(self, name: str) -> None:
         """Delete a topic, its records, and the offsets that consumer groups have committed for it."""
-        writers = [part.max_producer_id for part in self._topic(name).partitions]
+        writers = [part.max_producer_id for part in self._store.topic(name).partitions.values()]
         self._links.check_deletable(name)
-        del self._topics[name]
+        self._outboxes.delete(name, self._topics.pop(name))
         for group in self._groups.values():
             group.offsets.pop(name, None)
         self._transactions.drop_topic(name)
         if self._active_version >= 3:
-            self._deleted = max(self._deleted, *writers)
+            self._deleted = max([self._deleted, *writers])
 
     @command(errors=[TopicsError])
     def delete_born(self, name: str, born: int) -> None:
         """Delete a topic only if its `TopicView.born` matches, which spares a newer topic of the same name."""
-        if self._topic(name).born != born:
+        if self._store.topic(name).born != born:
             raise TopicsError(Code.UNKNOWN_TOPIC_ID, f"{name!r} was deleted and made again")
         self.delete(name)
 
@@ -206,6 +221,13 @@ class Topics(Machine):
             )
         if name in self._topics:
             raise TopicsError(Code.TOPIC_ALREADY_EXISTS, f"there is a topic {name!r} already")
+        # Until then a record group could still accept records for the deleted topic.
+        if logs := self._outboxes.awaited(name):
+            reason = f"{name!r} is still being deleted in record group {min(logs)}: try again"
+            raise TopicsError(Code.TOPIC_ALREADY_EXISTS, reason)
+        is_spread, settings = self._spread_option(settings)
+        if is_spread:
+            validate_spread_settings(settings)
         for key, value in settings.items():
             validate_setting(key, value, self._active_version)
         self._check_partition_limit(partitions)
@@ -213,7 +235,7 @@ class Topics(Machine):
     @query(errors=[TopicsError])
     def may_extend(self, name: str, partitions: int) -> None:
         """Validate the arguments of `extend` without adding partitions."""
-        present = len(self._topic(name).partitions)
+        present = self._store.topic(name).count
         if partitions <= present:
             reason = f"{name!r} has {present} partitions, and they can only become more"
             raise TopicsError(Code.INVALID_PARTITIONS, reason)
@@ -222,7 +244,9 @@ class Topics(Machine):
     @query(errors=[TopicsError])
     def may_configure(self, name: str, settings: dict[str, str | None]) -> None:
         """Validate the arguments of `configure` without changing any setting."""
-        self._topic(name)
+        if logs := self._store.topic(name).logs:
+            validate_spread_settings(settings)
+            self._outboxes.check_room(logs)
         for key, value in settings.items():
             validate_setting(key, value, self._active_version)
 
@@ -231,7 +255,9 @@ class Topics(Machine):
         """Return the named topics, or all topics if `names` is None. Unknown names are skipped."""
         names = list(self._topics) if names is None else names
         topics = [(name, self._topics[name]) for name in names if name in self._topics]
-        return [TopicView(name, len(topic.partitions), topic.settings, topic.born) for name, topic in topics]
+        return [
+            TopicView(name, topic.count, topic.settings, topic.born, topic.logs) for name, topic in topics
+        ]
 
     # -- records
 
@@ -243,11 +269,8 @@ class Topics(Machine):
     @command(errors=[TopicsError])
     def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
         """Append a record batch in Kafka's format, and return the offset of its first record."""
-        log, topic_state = self._partition(topic, partition), self._topics[topic]
-        limit = int(topic_state.settings.get("max.message.bytes", max_batch_bytes(context.level)))
-        if len(batch) > limit:
-            reason = f"the batch has {len(batch):,} bytes, and the limit of {topic!r} is {limit:,}"
-            raise TopicsError(Code.MESSAGE_TOO_LARGE, reason)
+        log, topic_state = self._store.partition(topic, partition), self._topics[topic]
+        self._store.check_size(topic, batch, context.level)
         segment_ms = topic_state.segment_ms if self._active_version >= 2 else None
         head, end = check_batch(batch, transactions=self._active_version >= 3), log.end
         transaction = self._transactions.for_batch(head, topic, partition)
@@ -261,17 +284,12 @@ class Topics(Machine):
     @command(errors=[TopicsError])
     def delete_records(self, topic: str, partition: int, before: int) -> int:
         """Delete a partition's records before an offset (-1 for all), and return the new start offset."""
-        log = self._partition(topic, partition)
-        if not -1 <= before <= log.end:
-            reason = f"{topic!r} has records up to offset {log.end} in partition {partition}, not {before}"
-            raise TopicsError(Code.OFFSET_OUT_OF_RANGE, reason)
-        log.trim(log.end if before == -1 else before)
-        return log.start
+        return self._store.delete_records(topic, partition, before)
 
     @query
     def read(self, parts: list[Part], most: int) -> list[Read]:
         """Read about `most` bytes in total from several partitions. The first batch is returned whatever its size."""
-        return run_reads([self._plan_read(part, committed=False) for part in parts], most)
+        return self._store.read(parts, most, committed=False)
 
     @query
     def read_committed(self, parts: list[Part], most: int) -> list[Read]:
@@ -279,28 +297,30 @@ class Topics(Machine):
 
         The result still contains aborted batches. Filter them with `isolation.committed_batches`.
         """
-        return run_reads([self._plan_read(part, committed=True) for part in parts], most)
+        return self._store.read(parts, most, committed=True)
 
     @query(errors=[TopicsError])
     def offset_since(self, topic: str, partition: int, time: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the first record at or after `time` (milliseconds), or None."""
-        return self._partition(topic, partition).offset_for_time(time)
+        return self._store.partition(topic, partition).offset_for_time(time)
 
     @query(errors=[TopicsError])
     def latest(self, topic: str, partition: int) -> tuple[int, int] | None:
         """Return the offset and timestamp of the record with the highest timestamp, or None if there is no record."""
-        return self._partition(topic, partition).offset_of_max_timestamp()
+        return self._store.partition(topic, partition).offset_of_max_timestamp()
 
     @query
     def sizes(self) -> dict[str, list[int]]:
-        """Return the size in bytes of each partition on this node, by topic."""
-        return {name: [part.size for part in topic.partitions] for name, topic in self._topics.items()}
+        """Return the size in bytes of each partition on this node, by topic. A spread topic has none here."""
+        return {
+            name: [part.size for part in topic.partitions.values()] for name, topic in self._topics.items()
+        }
 
     @query
     def has_expired(self, now: int) -> bool:
         """Return whether `expire` would remove anything at the log time `now`."""
         return any(
-            chain(self._expired_segments(now), self._unused_groups(now), self._transactions.unused(now))
+            chain(self._store.expired_segments(now), self._unused_groups(now), self._transactions.unused(now))
         )
 
     @query
@@ -310,11 +330,7 @@ class Topics(Machine):
         `expire` skips compacted partitions, because their segments differ between nodes. The leader passes this
         result to `delete_records` instead.
         """
-        return [
-            (name, *surplus)
-            for name, topic in self._topics.items()
-            for surplus in topic.expired_compacted(now)
-        ]
+        return self._store.surplus(now)
 
     @query
     def compact(self, now: int) -> str:
@@ -323,24 +339,12 @@ class Topics(Machine):
         A later call installs the result. Return the reason if compaction has failed, or else an empty string.
         Compaction never affects the result of a command.
         """
-        if self._compacting is not None:
-            if self._compacting.is_running:
-                return ""
-            ended, self._compacting = self._compacting, None
-            if failed := ended.finish():
-                return failed
-        if due := [
-            (*dirty, topic) for topic in self._topics.values() for dirty in topic.dirty_partitions(now)
-        ]:
-            due.sort(key=itemgetter(0), reverse=True)
-            self._compacting = CompactionProcess(topic.compaction_job(part, now) for _, part, topic in due)
-        return ""
+        return self._store.compact(now)
 
     @command
     def expire(self, context: Context) -> None:
         """Delete records beyond their topic's retention time or size, unused groups, and unused transactional ids."""
-        for part, count in list(self._expired_segments(context.log_time)):
-            part.drop(count)
+        self._store.expire(context.log_time)
         for name in list(self._unused_groups(context.log_time)):
             del self._groups[name]
         for unused in list(self._transactions.unused(context.log_time)):
@@ -363,11 +367,12 @@ class Topics(Machine):
     ) -> None:
         """Add partitions, or a consumer group's offsets, to a transaction.
 
-        This is required only after an abort in the same epoch (`Transaction.needs_adding`).
+        This is required only for spread partitions, and after an abort in the same epoch (`Transaction.needs_adding`).
         """
         transaction = self._transactions.claimed(claim)
         for place in places:
-            self._partition(*place)
+            self._store.check_listed(*place)
+        self._transactions.admit(transaction, places)
         self._transactions.add(context, transaction, places)
         if group is not None:
             self._transactions.hold_offsets(context, transaction, group, {})
@@ -420,12 +425,13 @@ class Topics(Machine):
     ) -> tuple[int, bool, list[TopicPartition]]:
         """Check that a producer still owns its transactional id.
 
-        Return the transaction's `count` and `needs_adding`, and the partitions in `places` that do not exist.
+        Return the transaction's `count`, whether `add_to_transaction` is required, and the `places` that do not exist.
         """
         transaction = self._transactions.claimed(claim)
         return (
             transaction.count,
-            transaction.needs_adding,
+            transaction.needs_adding
+            or any(name in self._topics and self._topics[name].logs for name, _ in places),
             [place for place in places if not self._has_partition(*place)],
         )
 
@@ -458,11 +464,68 @@ class Topics(Machine):
     @query(errors=[TopicsError])
     def producers(self, topic: str, partition: int) -> list[ProducerView]:
         """Return the idempotent producers that a partition tracks."""
-        log = self._partition(topic, partition)
-        return [
-            ProducerView(id, producer.epoch, producer.sent[-1].last, log.open_since(id))
-            for id, producer in log.producers().items()
-        ]
+        return self._store.producers(topic, partition)
+
+    # -- record groups (see `statemachines.topics.spread`)
+
+    @command(errors=[TopicsError])
+    def announce_leader(self, context: Context, log: int, leader: Leader, ends: Ends) -> None:
+        """Register a record group and its leader. After a restore, lower the committed offsets that exceed `ends`.
+
+        Only nodes should call this.
+        """
+        if self._active_version < 3 or log < 1:
+            raise TopicsError(
+                Code.INVALID_REQUEST, "record groups are numbered from 1, and need version 3 of Topics"
+            )
+        outbox = self._outboxes.announce(log, leader, context.log_time)
+        if not outbox.is_restoring:
+            return
+        outbox.is_restoring = False
+        for group in self._groups.values():
+            for name, offsets in group.offsets.items():
+                for number, end in ends.get(self._topics[name].born, {}).items():
+                    if number in offsets and offsets[number].offset > end:
+                        offsets[number] = msgspec.structs.replace(offsets[number], offset=end)
+
+    @command
+    def confirm_instructions(self, receipts: dict[int, Receipt]) -> None:
+        """Forget the instructions that these record groups have applied. Only nodes should call this."""
+        for log, receipt in receipts.items():
+            if (outbox := self._outboxes.by_log.get(log)) is not None:
+                outbox.confirm(receipt.applied)
+                self._deleted = max(self._deleted, receipt.deleted)
+
+    @command(errors=[TopicsError])
+    def add_written_partitions(self, context: Context, claim: Claim, places: list[TopicPartition]) -> None:
+        """Add spread partitions to the transaction of a producer that writes without adding them first (KIP-890)."""
+        transaction = self._transactions.claimed(claim)
+        for place in places:
+            transaction.check_added(*place)
+        self.add_to_transaction(context, claim, places, None)
+
+    @query
+    def record_groups(self) -> dict[int, RecordGroupView]:
+        """Return the leader and the progress of each record group, by its number."""
+        return {log: self._outboxes.by_log[log].view() for log in sorted(self._outboxes.by_log)}
+
+    @query
+    def awaited_instructions(self, subject: str) -> dict[int, int]:
+        """Return the number of the last unconfirmed instruction about a subject, by record group."""
+        return self._outboxes.awaited(subject)
+
+    @query
+    def next_instructions(self, log: int, applied: int) -> Delivery | None:
+        """Return the instructions for a record group that was last seen at `applied`, or None if it has them all."""
+        outbox = self._outboxes.by_log.get(log)
+        return None if outbox is None else outbox.delivery_after(applied)
+
+    @query
+    def has_restoring_offsets(self, group: str) -> bool:
+        """Return whether a consumer group has offsets that `announce_leader` may still lower."""
+        restoring = {log for log, outbox in self._outboxes.by_log.items() if outbox.is_restoring}
+        topics = self._groups[group].offsets if restoring and group in self._groups else ()
+        return any(restoring.intersection(self._topics[name].logs) for name in topics)
 
     # -- links to other machines (see `statemachines.topics.links`)
 
@@ -474,7 +537,8 @@ class Topics(Machine):
         link = as_stored(link, context.level)
         if self._links.is_new(link):
             if link.written not in self._topics:
-                self.create(context, link.written, partitions, link.settings)
+                in_home = {SPREAD: "false"} if self._outboxes.by_log else {}
+                self.create(context, link.written, partitions, link.settings | in_home)
             self._links.add(link, context)
 
     @command
@@ -657,7 +721,7 @@ class Topics(Machine):
     def capture(self) -> snapshot.View:
         brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())
         head = snapshot.Head(brokers, [], self._groups, transactions, self._deleted, self._links.saved())
-        head.last_id = self._ids.last
+        head.last_id, head.spread = self._ids.last, self._outboxes.saved()
         return snapshot.capture(head, self._topics)
 
     def state_parts(self, view: snapshot.View, detail: str) -> Iterable[tuple[str, Iterable[bytes]]]:
@@ -681,21 +745,21 @@ class Topics(Machine):
         self._brokers = {broker.node: broker for broker in head.brokers}
         self._groups, self._deleted = head.groups, head.deleted
         self._ids = IdSource(head.last_id)
-        self._transactions = Transactions(self._topics, self._groups, self._ids, head.transactions)
+        self._store.restore(head, fill, {})
+        self._outboxes = Outboxes(
+            self._topics, head.spread if isinstance(head.spread, SavedOutboxes) else None
+        )
+        self._transactions = Transactions(
+            self._topics, self._groups, self._ids, self._outboxes, head.transactions
+        )
         self._links = Links(self._topics, head.links)
-        for name, settings, partitions in head.topics:
-            topic = self._topics[name] = Topic(settings, head.born.get(name, 0))
-            for state in partitions:
-                part = Partition(self._folder, 0)
-                part.restore(state, fill)
-                topic.partitions.append(part)
 
     @property
     def dropped_bytes(self) -> int:
-        return 0 if self._folder is None else self._folder.removed_bytes
+        return 0 if self._store.folder is None else self._store.folder.removed_bytes
 
     def use_scratch_folder(self, folder: Path) -> None:
-        self._folder = RecordFolder(folder)
+        self._store.folder = RecordFolder(folder)
 
     def remove_scratch_files(self) -> None:
         """Do nothing: each record file is deleted as soon as nothing refers to it."""
@@ -704,9 +768,7 @@ class Topics(Machine):
         """Add the gap between two leaders' clocks to all stored log times, so that nothing expires early."""
         if self._active_version < 2:
             return
-        for topic in self._topics.values():
-            for part in topic.partitions:
-                part.shift_times(gap)
+        self._store.shift_times(gap)
         for group in self._groups.values():
             group.used += gap
         self._transactions.shift_times(gap)
@@ -716,6 +778,7 @@ class Topics(Machine):
         """Skip the ids of a lost history, and fence the transactional producers and group members of the backup."""
         self._ids.begin_history(context)
         self._transactions.fence_all()
+        self._outboxes.begin_history(context.log_time, self._deleted)
         # A member would commit offsets of lost records, and its group would skip the new records at these offsets.
         for group in self._groups.values():
             if group.members:
@@ -731,22 +794,13 @@ class Topics(Machine):
 
     # -- helpers
 
-    def _topic(self, name: str) -> Topic:
-        if name not in self._topics:
-            raise TopicsError(Code.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name!r}")
-        return self._topics[name]
-
-    def _partition(self, topic: str, partition: int) -> Partition:
-        partitions = self._topic(topic).partitions
-        if not 0 <= partition < len(partitions):
-            reason = f"{topic!r} has {len(partitions)} partitions, from 0 on, and no {partition}"
-            raise TopicsError(Code.UNKNOWN_TOPIC_OR_PARTITION, reason)
-        return partitions[partition]
+    def _spread_option(self, settings: dict[str, str]) -> tuple[bool, dict[str, str]]:
+        return split_spread_option(settings) if self._outboxes.by_log else (False, settings)
 
     def _check_partition_limit(self, partitions: int) -> None:
         if partitions < 1:
             raise TopicsError(Code.INVALID_PARTITIONS, "a topic has one partition at least")
-        if sum(len(topic.partitions) for topic in self._topics.values()) + partitions > MAX_PARTITIONS:
+        if sum(topic.count for topic in self._topics.values()) + partitions > MAX_PARTITIONS:
             reason = f"all topics together have {MAX_PARTITIONS:,} partitions at most"
             raise TopicsError(Code.INVALID_PARTITIONS, reason)
 
@@ -754,19 +808,15 @@ class Topics(Machine):
         # Producers often get their ids before the topic is created. Treat them as known to be new, so that their
         # first batches must start at sequence 0 and cannot overtake each other.
         known_after = self._deleted if self._active_version >= 3 else context.identity
-        topic.partitions += [Partition(self._folder, known_after) for _ in range(count)]
+        for number in range(topic.count, topic.count + count):
+            topic.partitions[number] = Partition(self._store.folder, known_after)
         topic.apply_cleanup_policy()
 
     def _partition_count(self, topic: str) -> int:
-        return len(self._topics[topic].partitions) if topic in self._topics else 0
+        return self._topics[topic].count if topic in self._topics else 0
 
     def _has_partition(self, topic: str, partition: int) -> bool:
         return 0 <= partition < self._partition_count(topic)
-
-    def _plan_read(self, part: Part, *, committed: bool) -> ReadPlan:
-        if not self._has_partition(part.topic, part.partition):
-            return ReadPlan(Read(Code.UNKNOWN_TOPIC_OR_PARTITION), part)
-        return ReadPlan.of(self._partition(part.topic, part.partition), part, committed=committed)
 
     def _check_offsets(self, offsets: list[Commit]) -> tuple[list[int], dict[TopicPartition, Committed]]:
         """Validate offsets to commit. Return an error code for each offset, and the valid offsets by partition."""
@@ -787,9 +837,6 @@ class Topics(Machine):
         group = self._groups.setdefault(name, Group())
         group.used = context.log_time
         return group
-
-    def _expired_segments(self, now: int) -> Iterator[tuple[Partition, int]]:
-        return chain.from_iterable(topic.expired(now) for topic in self._topics.values())
 
     def _unused_groups(self, now: int) -> Iterator[str]:
         for name, group in self._groups.items():

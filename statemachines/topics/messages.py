@@ -27,6 +27,8 @@ class TopicView(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """The settings that were set explicitly. All others have their defaults."""
     born: int = 0
     """An id that distinguishes the topic from earlier and later topics of the same name."""
+    logs: list[int] = []
+    """The record group of each partition of a spread topic; otherwise empty."""
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""Maps each call of `Topics` to the roles that it requires, such as `write:topics/orders`.
+"""Maps each call of `Topics` and `RecordGroup` to the roles that it requires, such as `write:topics/orders`.
 
 A role can be limited to one part of the state machine: a topic, a consumer group or a transactional id.
 """
@@ -8,6 +8,7 @@ from typing import Any
 
 from statemachines.topics.link_state import EventsLink, Link
 from statemachines.topics.machine import Topics
+from statemachines.topics.spread.record_group import RecordGroup
 
 GROUP = "group:"
 """The prefix of a consumer group in a role, as in `write:topics/group:billing`. Topic names have no colons."""
@@ -20,12 +21,22 @@ _TOPIC_ARGUMENTS: Mapping[object, tuple[str, str]] = {
     **dict.fromkeys((Topics.append, Topics.delete_records), ("write", "topic")),
     Topics.delete_born: ("write", "name"),
     **dict.fromkeys((Topics.offset_since, Topics.latest, Topics.producers), ("read", "topic")),
+    **dict.fromkeys((RecordGroup.append, RecordGroup.delete_records), ("write", "topic")),
+    **dict.fromkeys((RecordGroup.offset_since, RecordGroup.latest, RecordGroup.producers), ("read", "topic")),
 }
 """For each method on one topic: the required role, and the name of the argument that holds the topic."""
 _GROUP_ROLES: Mapping[object, str] = {
     **dict.fromkeys((Topics.join, Topics.sync, Topics.leave, Topics.delete_group), "write"),
     **dict.fromkeys(
-        (Topics.committed, Topics.unstable, Topics.phase, Topics.standing, Topics.check_member), "read"
+        (
+            Topics.committed,
+            Topics.unstable,
+            Topics.phase,
+            Topics.standing,
+            Topics.check_member,
+            Topics.has_restoring_offsets,
+        ),
+        "read",
     ),
 }
 
@@ -35,14 +46,14 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[s
 
     Methods that a subclass adds or overrides always get None. See `Machine.part_roles`.
     """
-    if method in (Topics.brokers, Topics.new_producer):
+    if method in (Topics.brokers, Topics.record_groups, Topics.new_producer):
         return []
     if method in _GROUP_ROLES:
         return [(_GROUP_ROLES[method], GROUP + arguments["group"])]
     if method in _TOPIC_ARGUMENTS:
         role, argument = _TOPIC_ARGUMENTS[method]
         return [(role, topic_part(arguments[argument]))]
-    if method in (Topics.read, Topics.read_committed):
+    if method in (Topics.read, Topics.read_committed, RecordGroup.read, RecordGroup.read_committed):
         return [("read", topic_part(part.topic)) for part in arguments["parts"]]
     if method is Topics.commit:
         topics = [("read", topic_part(commit.topic)) for commit in arguments["offsets"]]
@@ -76,7 +87,7 @@ def _transaction_roles(method: object, arguments: Mapping[str, Any]) -> list[tup
         return [("read", TRANSACTION + id) for id in arguments["ids"]]
     if method in (Topics.init_transactions, Topics.end_transaction):
         others = []
-    elif method in (Topics.add_to_transaction, Topics.check_producer):
+    elif method in (Topics.add_to_transaction, Topics.add_written_partitions, Topics.check_producer):
         others = [("write", topic_part(topic)) for topic, _ in arguments["places"]]
     elif method is Topics.commit_in_transaction:
         others = [("read", topic_part(commit.topic)) for commit in arguments["offsets"]]

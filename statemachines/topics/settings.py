@@ -15,6 +15,10 @@ OLD_MAX_BATCH_BYTES = 1_048_000
 """The batch size limit, and the default of `max.message.bytes`, below `KAFKA_DEFAULTS_LEVEL`."""
 MIN_SEGMENT_BYTES = 1 << 20
 """The lower bound in bytes for `segment.bytes`, because each segment needs its own files."""
+SPREAD = "raftlog.spread"
+"""An option of a new topic once there are record groups: `false` keeps the topic in the home. It is not stored."""
+_MAX_SPREAD_VALUE_LENGTH = 1_000
+"""The max length of a spread topic's setting, so that all its settings fit into one instruction."""
 _MAX_INT64 = (1 << 63) - 1
 _MAX_INT32 = (1 << 31) - 1
 
@@ -142,6 +146,24 @@ def validate_setting(name: str, value: str | None, version: int) -> None:
         raise TopicsError(Code.INVALID_CONFIG, f"there is no setting {name!r}; there are {', '.join(known)}")
     if value is not None and not known[name].allows(value):
         raise TopicsError(Code.INVALID_CONFIG, f"{name} is {known[name].allowed}, not {value!r}")
+
+
+def split_spread_option(settings: Mapping[str, str]) -> tuple[bool, dict[str, str]]:
+    """Return whether a new topic is to be spread, and its settings without `SPREAD`. Raises `TopicsError`."""
+    others = dict(settings)
+    if (choice := others.pop(SPREAD, "true").strip().lower()) not in ("true", "false"):
+        raise TopicsError(Code.INVALID_CONFIG, f"{SPREAD} is true or false, not {settings[SPREAD]!r}")
+    return choice == "true", others
+
+
+def validate_spread_settings(settings: Mapping[str, str | None]) -> None:
+    """Raise `TopicsError` if a spread topic cannot have these settings."""
+    if SPREAD in settings:
+        raise TopicsError(Code.INVALID_CONFIG, f"{SPREAD} applies only when a topic is created")
+    for name, value in settings.items():
+        if len(value or "") > _MAX_SPREAD_VALUE_LENGTH:
+            reason = f"{name} of a spread topic is limited to {_MAX_SPREAD_VALUE_LENGTH:,} characters"
+            raise TopicsError(Code.INVALID_CONFIG, reason)
 
 
 def require_version_2(settings: Mapping[str, str | None], version: int) -> None:

@@ -16,6 +16,8 @@ from statemachines.topics.link_state import SavedLinks
 from statemachines.topics.messages import Broker
 from statemachines.topics.partition import PartitionState
 from statemachines.topics.segments import Extent, Segment
+from statemachines.topics.spread.instructions import Inbox
+from statemachines.topics.spread.outboxes import SavedOutboxes
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import Transaction
 
@@ -37,6 +39,8 @@ class Head(msgspec.Struct, array_like=True):
     """The `Topic.born` id of each topic, by name."""
     last_id: int = 0
     """The counter of the `IdSource`."""
+    spread: SavedOutboxes | Inbox | None = None
+    """The further state of a home that has record groups, or of a record group."""
 
 
 View: TypeAlias = tuple[bytes, list[tuple[Segment, Extent]]]
@@ -49,7 +53,7 @@ def capture(head: Head, topics: Mapping[str, Topic]) -> View:
     """Add the topics to an otherwise complete `head`, and record the current extent of every segment."""
     segments = list[tuple[Segment, Extent]]()
     for name, topic in topics.items():
-        captured = [part.capture() for part in topic.partitions]
+        captured = [part.capture() for part in topic.partitions.values()]
         head.topics.append((name, topic.settings, [state for state, _ in captured]))
         head.born[name] = topic.born
         segments += chain.from_iterable(extents for _, extents in captured)
@@ -104,6 +108,8 @@ def common_parts(view: View) -> Iterator[tuple[str, Iterable[bytes]]]:
     yield "brokers", [msgspec.msgpack.encode(head.brokers)]
     yield "transactions", [msgspec.msgpack.encode(head.transactions)]
     yield "links", [msgspec.msgpack.encode(head.links)]
+    if head.spread is not None:
+        yield "instructions", [msgspec.msgpack.encode(head.spread)]
     for name, settings, partitions in head.topics:
         content = chain([msgspec.msgpack.encode(settings)], _common_records(partitions, segments))
         yield f"topic {name}", content
@@ -156,9 +162,9 @@ def _with_length(content: bytes) -> Iterator[bytes]:
 
 
 def _encode(head: Head) -> bytes:
-    """Omit a `last_id` of 0: replicas compare these bytes, and nodes of 0.2.0 do not write the field."""
+    """Omit the last fields if they are unused: replicas compare these bytes, and earlier releases lack those fields."""
     fields = msgspec.structs.astuple(head)
-    return msgspec.msgpack.encode(fields if head.last_id else fields[:-1])
+    return msgspec.msgpack.encode(fields if head.spread else fields[:-1] if head.last_id else fields[:-2])
 
 
 def _decode(head: bytes) -> Head:

@@ -2,19 +2,34 @@
 
 from collections.abc import Iterator
 
+from statemachines.topics.batch import Batch
 from statemachines.topics.compaction import CompactionJob, TombstoneClock
 from statemachines.topics.partition import Compacted, Partition
 from statemachines.topics.settings import DEFAULTS, MIN_SEGMENT_BYTES, split_list
 
 
 class Topic:
-    """A list of partitions that share the same settings."""
+    """Partitions that share the same settings."""
 
     def __init__(self, settings: dict[str, str], born: int = 0) -> None:
         self.settings = settings
         self.born = born
         """An id from `IdSource` that distinguishes the topic from others of its name; 0 before version 3."""
-        self.partitions: list[Partition] = []
+        self.partitions: dict[int, Partition] = {}
+        """The partitions that this group stores, by ascending number."""
+        self.logs: list[int] = []
+        """In the home, the record group of each partition of a spread topic; otherwise empty."""
+
+    @property
+    def count(self) -> int:
+        """The number of partitions in the home's catalog."""
+        return len(self.logs or self.partitions)
+
+    def end_transaction(self, partition: int, marker: bytes, log_time: int, *, commit: bool) -> None:
+        """Append a transaction's encoded marker to a partition."""
+        part, batch = self.partitions[partition], Batch.read(marker)
+        part.append(marker, batch, log_time, self.segment_bytes, self.segment_ms)
+        part.end_transaction(batch.producer, commit=commit)
 
     def setting(self, name: str) -> int:
         """Return the value of an integer setting, or its default."""
@@ -34,7 +49,7 @@ class Topic:
     def apply_cleanup_policy(self) -> None:
         """Enable compaction in the partitions if the policy asks for it. Call after changing settings or partitions."""
         if self._has_policy("compact"):
-            for part in self.partitions:
+            for part in self.partitions.values():
                 part.compacted = part.compacted or Compacted()
 
     def expired(self, now: int) -> Iterator[tuple[Partition, int]]:
@@ -43,14 +58,14 @@ class Topic:
         Compacted partitions are skipped: their segments differ between replicas, so a command that counted them
         would not be deterministic.
         """
-        for part in self.partitions if self._has_policy("delete") else ():
+        for part in self.partitions.values() if self._has_policy("delete") else ():
             if part.compacted is None and (count := self._expired(part, now)):
                 yield part, count
 
     def expired_compacted(self, now: int) -> Iterator[tuple[int, int]]:
         """Yield the number of each compacted partition with expired records, and the offset at which those end."""
         if self._has_policy("delete"):
-            for at, part in enumerate(self.partitions):
+            for at, part in self.partitions.items():
                 if part.compacted is not None and (count := self._expired(part, now)):
                     yield at, part.offset_after(count)
 
@@ -63,7 +78,7 @@ class Topic:
         until = self._compacted_until(now)
         return [
             (ratio, part)
-            for part in self.partitions
+            for part in self.partitions.values()
             if (ratio := part.dirty_ratio(now, until))
             and (ratio >= min_ratio or part.is_dirty_since(overdue))
         ]

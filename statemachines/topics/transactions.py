@@ -1,7 +1,7 @@
 """The replicated state of Kafka transactions: the owner of each transactional id, and its open transaction.
 
-All partitions and consumer groups share one log, so a single command writes all markers and offsets of a
-transaction. There is no prepare phase, and a transaction is never half committed.
+A single command ends a transaction: it applies the offsets, writes the markers of the home's partitions, and issues the
+markers of spread partitions. There is no prepare phase.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -15,6 +15,7 @@ from statemachines.topics.batch import Batch, encode_marker
 from statemachines.topics.consumer_groups import Committed, Group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
+from statemachines.topics.spread.outboxes import Outboxes, group_subject, transaction_subject
 from statemachines.topics.topic import Topic
 
 MAX_TIMEOUT_MS = 900_000
@@ -93,6 +94,11 @@ class Transaction(msgspec.Struct, array_like=True):
         if epoch != self.epoch:
             raise TopicsError(Code.PRODUCER_FENCED, f"another producer has taken over {self.id!r}")
 
+    def check_added(self, topic: str, partition: int) -> None:
+        """Raise `TopicsError` if a write to the partition may belong to an aborted transaction."""
+        if self.needs_adding and partition not in self.partitions.get(topic, ()):
+            raise TopicsError(Code.INVALID_TXN_STATE, "the partition was not added since the last abort")
+
     def places(self) -> list[TopicPartition]:
         """Return the partitions in the open transaction."""
         return [(topic, at) for topic, numbers in self.partitions.items() for at in numbers]
@@ -112,12 +118,14 @@ class Transactions:
         topics: Mapping[str, Topic],
         groups: dict[str, Group],
         ids: IdSource,
+        outboxes: Outboxes,
         known: Iterable[Transaction] = (),
     ) -> None:
-        """Index the `known` transactions. `topics`, `groups` and `ids` are shared with the state machine."""
+        """Index the `known` transactions. The other arguments are shared with the state machine."""
         self._topics = topics
         self._groups = groups
         self._ids = ids
+        self._outboxes = outboxes
         self.by_id = {transaction.id: transaction for transaction in known}
         """All transactional ids, least recently changed first."""
         self.by_producer = {transaction.producer: transaction for transaction in self.by_id.values()}
@@ -182,6 +190,15 @@ class Transactions:
             if partition not in (numbers := transaction.partitions.setdefault(topic, [])):
                 numbers.append(partition)
 
+    def admit(self, transaction: Transaction, places: Iterable[TopicPartition]) -> None:
+        """Open the spread partitions that `add` is about to add. Raises `TopicsError` before any change."""
+        new: dict[str, list[int]] = {}
+        for topic, partition in sorted(set(places).difference(transaction.places())):
+            new.setdefault(topic, []).append(partition)
+        self._outboxes.admit(
+            transaction.producer, transaction.epoch, new, transaction_subject(transaction.id)
+        )
+
     def for_batch(self, batch: Batch, topic: str, partition: int) -> Transaction | None:
         """Return the transaction that a batch belongs to, or None for a non-transactional batch.
 
@@ -201,8 +218,7 @@ class Transactions:
         if batch.epoch != transaction.epoch:
             reason = f"the transaction has ended, or another producer has taken over {transaction.id!r}"
             raise TopicsError(Code.INVALID_PRODUCER_EPOCH, reason)
-        if transaction.needs_adding and partition not in transaction.partitions.get(topic, ()):
-            raise TopicsError(Code.INVALID_TXN_STATE, "the partition was not added since the last abort")
+        transaction.check_added(topic, partition)
         return transaction
 
     def hold_offsets(
@@ -299,12 +315,18 @@ class Transactions:
     def _close(self, context: Context, transaction: Transaction, *, commit: bool) -> list[TopicPartition]:
         """End a transaction: write its markers, and apply its offsets on commit. Return the marked partitions."""
         data = encode_marker(transaction.producer, transaction.epoch, context.log_time // 1000, commit=commit)
-        batch, places = Batch.read(data), transaction.places()
+        places = transaction.places()
         for name, at in places:
-            topic = self._topics[name]
-            part = topic.partitions[at]
-            part.append(data, batch, context.log_time, topic.segment_bytes, topic.segment_ms)
-            part.end_transaction(transaction.producer, commit=commit)
+            if not (topic := self._topics[name]).logs:
+                topic.end_transaction(at, data, context.log_time, commit=commit)
+        if self._outboxes.by_log:
+            subjects = (
+                transaction_subject(transaction.id),
+                *map(group_subject, transaction.offsets if commit else ()),
+            )
+            self._outboxes.mark(
+                transaction.producer, transaction.epoch, transaction.partitions, *subjects, commit=commit
+            )
         for name, offsets in transaction.offsets.items() if commit else ():
             group = self._groups.setdefault(name, Group())
             group.used = context.log_time

@@ -6,23 +6,26 @@ registration, consumer and transaction timeouts, retention, compaction and links
 
 import asyncio
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 from raftlog import CallError, OwnNode
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.kafka import unsupported_requests
 from statemachines.topics.kafka.config_requests import ConfigRequests
-from statemachines.topics.kafka.connection import Connection, InvalidRequest
+from statemachines.topics.kafka.connection import Connection, Handler, InvalidRequest
 from statemachines.topics.kafka.group_requests import GroupRequests
 from statemachines.topics.kafka.metadata_requests import MetadataRequests
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.record_requests import RecordRequests
-from statemachines.topics.kafka.routing import Routing
+from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_requests import TransactionAdmin, TransactionRequests
 from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.machine import Topics
+from statemachines.topics.spread.locator import class_of
+from statemachines.topics.spread.record_group import RecordGroup
 
 _AWAY_SECONDS = 2.0
 """How long a broker stays listed after the leader has not heard from its node for an election timeout."""
@@ -55,7 +58,6 @@ class FrontEnd:
             TransactionAdmin(self._routing),
         )
         self._handlers = {
-            "Produce": records.produce,
             "Fetch": records.fetch,
             "ListOffsets": records.list_offsets,
             "DeleteRecords": records.delete,
@@ -85,7 +87,10 @@ class FrontEnd:
             "OffsetDelete": groups.delete_offsets,
             **unsupported_requests.HANDLERS,
         }
+        self._records, self._notifier = records, notifier
         self._compact_at = 0.0
+        self._compacted_log = 0
+        """The record group that is being compacted, or is next."""
         self._connections: set[Connection] = set()
 
     async def run(self) -> None:
@@ -94,6 +99,8 @@ class FrontEnd:
             if not self._node.has_own_port:  # a node has one set of link metrics and warnings
                 tasks.create_task(LinkRunner(self._node).run(), name="links")
             tasks.create_task(self._disconnect_when_cut_off())
+            tasks.create_task(self._routing.courier.run())
+            tasks.create_task(self._routing.leadership.run(self._notifier.notify))
             await self._maintain()
 
     async def _disconnect_when_cut_off(self) -> None:
@@ -123,17 +130,25 @@ class FrontEnd:
                 await self._compact()
                 if time.monotonic() >= expire_at:
                     expire_at = time.monotonic() + _EXPIRE_SECONDS
-                    await self._expire_records()
+                    for log in (*self._routing.logs, *self._routing.local_record_logs):
+                        with suppress(CallError, TopicsError):
+                            await self._routing.leadership.while_leading(log, self._expire_records(log))
             except (CallError, TopicsError):
                 pass  # usually there is no leader; the next round retries
             await asyncio.sleep(_ROUND_SECONDS if is_announced else _ANNOUNCE_SECONDS)
 
+    def handlers(self, end: Callable[[], None]) -> dict[str, Handler]:
+        """Return the handlers for a newly opened connection, by API name. `end` closes that connection."""
+        return {
+            **self._handlers,
+            "Produce": self._records.producer_handler(),
+            **self._transactions.handlers(end),
+        }
+
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one client connection until it closes."""
         host = str((writer.get_extra_info("peername") or ("",))[0])
-        connection = Connection(
-            reader, writer, self._handlers | self._transactions.handlers(writer.close), host, self._routing
-        )
+        connection = Connection(reader, writer, self.handlers(writer.close), host, self._routing)
         self._connections.add(connection)
         try:
             await connection.serve()
@@ -143,24 +158,35 @@ class FrontEnd:
             self._connections.remove(connection)
             await connection.close()
 
-    async def _expire_records(self) -> None:
-        for log in self._routing.logs:
-            if await self._routing.leads(log) and (now := self._node.log_time(log)) is not None:
-                if await self._node.call(log, Topics.has_expired, now):
-                    await self._node.call(log, Topics.expire)
-                surplus = await self._node.call(log, Topics.surplus, now)
-                await asyncio.gather(
-                    *(self._node.call(log, Topics.delete_records, *expired) for expired in surplus)
-                )
+    async def _expire_records(self, log: Log) -> None:
+        machine = class_of(log)
+        if await self._routing.leads(log) and (now := self._node.log_time(log)) is not None:
+            if await self._node.call(log, machine.has_expired, now):
+                await self._node.call(log, machine.expire)
+            surplus = await self._node.call(log, machine.surplus, now)
+            await asyncio.gather(
+                *(self._node.call(log, machine.delete_records, *expired) for expired in surplus)
+            )
 
     async def _compact(self) -> None:
-        """Start or finish a compaction pass. Every node compacts its own replica."""
+        """Start or finish a compaction pass in the home and in one record group. Every node compacts its replicas."""
         if time.monotonic() < self._compact_at:
             return
-        for log in self._routing.logs:
-            if failure := await self._node.call(log, Topics.compact, time.time_ns() // 1_000_000):
-                self._node.log("could not compact a partition", reason=failure)
-                self._compact_at = time.monotonic() + _COMPACTION_BACKOFF_SECONDS
+        await self._compact_in(self._routing.topic_list)
+        # Each pass is a process, so record groups take turns.
+        if logs := self._routing.local_record_logs:
+            log = next((log for log in logs if log >= self._compacted_log), logs[0])
+            self._compacted_log = log + 1
+            with suppress(CallError, TimeoutError):
+                async with asyncio.timeout(_ROUND_SECONDS):
+                    await self._compact_in(log)
+                    if await self._node.call(log, RecordGroup.is_compacting):
+                        self._compacted_log = log
+
+    async def _compact_in(self, log: Log) -> None:
+        if failure := await self._node.call(log, class_of(log).compact, time.time_ns() // 1_000_000):
+            self._node.log("could not compact a partition", reason=failure)
+            self._compact_at = time.monotonic() + _COMPACTION_BACKOFF_SECONDS
 
 
 class BrokerRegistration:

@@ -24,6 +24,8 @@ from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Commit
 from statemachines.topics.roles import GROUP
 from statemachines.topics.settings import KAFKA_DEFAULTS_LEVEL
+from statemachines.topics.spread.courier import Undelivered
+from statemachines.topics.spread.outboxes import group_subject
 
 _POLL_SECONDS = 0.5
 """How often a blocked JoinGroup or SyncGroup rechecks its group without a notification."""
@@ -246,10 +248,19 @@ class GroupRequests:
         async def read() -> None:
             log = await self._require_coordinator(request["group"])
             await self._node.catch_up(log)
+            if await self._node.call(log, Topics.has_restoring_offsets, request["group"]):
+                raise TopicsError(
+                    Code.COORDINATOR_LOAD_IN_PROGRESS, "a restored record group has no leader yet"
+                )
             if request["stable"]:  # first: a transaction that ends between the two calls must not be missed
                 unstable.update(await self._node.call(log, Topics.unstable, request["group"]))
                 offsets.update(dict.fromkeys(sorted(unstable), _NOT_COMMITTED))
-            for commit in await self._node.call(log, Topics.committed, request["group"]):
+            commits = await self._node.call(log, Topics.committed, request["group"])
+            try:  # a consumer that gets these offsets must also see what their transactions wrote
+                await self._routing.courier.wait_for(group_subject(request["group"]))
+            except Undelivered as error:
+                raise TopicsError(Code.COORDINATOR_LOAD_IN_PROGRESS, error.reason) from None
+            for commit in commits:
                 offsets[commit.topic, commit.partition] = commit.committed
 
         outcome = await _response_of(read())

@@ -1,5 +1,7 @@
 """Handles Metadata and DescribeCluster, which tell clients the brokers and the partition leaders."""
 
+from collections.abc import Iterable
+
 import msgspec
 
 from statemachines.topics.errors import Code
@@ -7,7 +9,9 @@ from statemachines.topics.kafka.acl_operations import CLUSTER_OPERATIONS, topic_
 from statemachines.topics.kafka.routing import NoLeader, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.kafka.topic_list import TopicList, topic_id
+from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Broker, TopicView
+from statemachines.topics.spread.instructions import HOME
 
 _BROKERS = 1
 """The endpoint type for brokers in DescribeCluster. Kafka's other type is for controllers."""
@@ -40,8 +44,11 @@ class MetadataRequests:
         await self._routing.leader(self._routing.topic_list)
         views = await self._topics.find(names, create=request["create"])
         brokers = await self._brokers()
+        leaders = await self._leaders(
+            views.values(), brokers, await self._routing.leader(self._routing.topic_list)
+        )
         topics = [
-            await self._describe(name, views.get(name), brokers, operations=request["topic_operations"])
+            self._describe(name, views.get(name), leaders, operations=request["topic_operations"])
             for name in (views if names is None else names)
         ]
         return brokers, topics
@@ -94,32 +101,42 @@ class MetadataRequests:
         ]
         return names + [known[id] for id in ids if id in known], unknown
 
-    async def _describe(
-        self, name: str, view: TopicView | Code | None, brokers: list[Broker], *, operations: bool
+    async def _leaders(
+        self, views: Iterable[TopicView | Code], brokers: list[Broker], home_leader: Broker | None
+    ) -> dict[int, Message]:
+        """Return the leader and replicas of each log. Only announced leaders are named: a guess strands consumers."""
+        leaders: dict[int, Message] = {HOME: _replicas(brokers, home_leader)}
+        if any(isinstance(view, TopicView) and view.logs for view in views):
+            online = {broker.node: broker for broker in brokers if not broker.away}
+            for log, group in (await self._node.call(HOME, Topics.record_groups)).items():
+                replicas = [broker for broker in brokers if broker.node in group.leader.replicas]
+                leaders[log] = _replicas(replicas, online.get(group.leader.node))
+        return leaders
+
+    def _describe(
+        self, name: str, view: TopicView | Code | None, leaders: dict[int, Message], *, operations: bool
     ) -> Message:
         """Build a topic's entry in a Metadata response, or an error entry if `view` is not a topic."""
         if not isinstance(view, TopicView):
             return {"name": name, "error": view or Code.UNKNOWN_TOPIC_OR_PARTITION}
-        logs = [self._routing.log_of_partition(name, at) for at in range(view.partitions)]
-        leaders = {log: (await self._routing.leader(log)).id for log in dict.fromkeys(logs)}
-        replicas = _replicas(brokers)
-        partitions = [{"partition": at, "leader": leaders[log], **replicas} for at, log in enumerate(logs)]
+        logs = view.logs or [0] * view.partitions
+        partitions = [{"partition": at, **leaders[log]} for at, log in enumerate(logs)]
         allowed = {"operations": topic_operations(self._node, name)} if operations else {}
         return {"name": name, "id": topic_id(view), "partitions": partitions, **allowed}
 
     async def _describe_without_leaders(
         self, names: list[str] | None, brokers: list[Broker]
     ) -> list[Message]:
-        """Describe topics while there is no leader. Unknown topics get a retriable error, since they may exist."""
-        missing, topics = {"error": Code.LEADER_NOT_AVAILABLE}, dict[str, Message]()
-        for view in await self._topics.find_local(names):
-            partitions = [{**missing, "partition": at, **_replicas(brokers)} for at in range(view.partitions)]
-            topics[view.name] = {"name": view.name, "id": topic_id(view), "partitions": partitions}
+        """Describe topics while the home has no leader. Unknown topics get a retriable error: they may exist."""
+        missing, views = {"error": Code.LEADER_NOT_AVAILABLE}, await self._topics.find_local(names)
+        leaders = await self._leaders(views, brokers, None)
+        topics = {view.name: self._describe(view.name, view, leaders, operations=False) for view in views}
         return [topics.get(name, {**missing, "name": name}) for name in (topics if names is None else names)]
 
 
-def _replicas(brokers: list[Broker]) -> Message:
+def _replicas(brokers: list[Broker], leader: Broker | None) -> Message:
     return {
+        **({"error": Code.LEADER_NOT_AVAILABLE} if leader is None else {"leader": leader.id}),
         "replicas": [broker.id for broker in brokers],
         "in_sync": [broker.id for broker in brokers if not broker.away],
         "offline": [broker.id for broker in brokers if broker.away],

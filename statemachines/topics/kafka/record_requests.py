@@ -2,8 +2,9 @@
 
 import asyncio
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 
@@ -20,7 +21,13 @@ from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, Read
 from statemachines.topics.records import all_have_keys, prepare_batch
 from statemachines.topics.settings import MAX_BATCH_BYTES, OLD_MAX_BATCH_BYTES, max_batch_bytes
+from statemachines.topics.spread.admission import Admission
+from statemachines.topics.spread.instructions import HOME
+from statemachines.topics.spread.locator import class_of
+from statemachines.topics.transactions import Claim, TopicPartition
 
+_ADDING_VERSION = 12
+"""The first version of Produce that adds its partitions to the transaction (KIP-890)."""
 _KEY_CHECK_CACHE_SECONDS = 1.0
 _END, _START, _LATEST, _LOCAL_START = -1, -2, -3, -4
 """The special timestamps of ListOffsets: latest, earliest, max timestamp, and earliest local."""
@@ -40,37 +47,73 @@ class RecordRequests:
         self._notifier = notifier
         self._sessions = FetchSessions()
         self._keys = KeyCheck(routing)
+        self._admission = Admission(routing.node, routing.courier)
         self._produce_lock = asyncio.Lock()
 
-    async def produce(self, request: Message) -> Message:
+    def producer_handler(self) -> Callable[[Message], Awaitable[Message]]:
+        """Return the handler of Produce for a newly opened connection."""
+        return partial(self.produce, in_order=asyncio.Lock())
+
+    async def produce(self, request: Message, in_order: asyncio.Lock) -> Message:
         """Handle Produce: append each batch, and respond once all batches are committed.
 
-        Batches enter the log in the order in which their requests start.
+        Batches enter the log in the order in which their requests start. `in_order` is the connection's lock.
         """
-        # Pipelined requests run concurrently. Propose under the lock to keep their order, but await the results
-        # outside it, so that the requests share disk syncs.
-        async with self._produce_lock:
-            await self._keys.refresh(topic["name"] for topic in request["topics"])
-            for topic in request["topics"]:
-                for part in topic["partitions"]:
-                    part["records"] = await _prepare(part["records"] or b"")
-            appends = []
-            for topic in request["topics"]:
-                for part in topic["partitions"]:
-                    part["offset"] = self._append(topic["name"], part["partition"], part["records"])
-                    appends.append(part["offset"])
+        parts = [(topic["name"], part) for topic in request["topics"] for part in topic["partitions"]]
+        if self._node.attached_groups:
+            # Waiting for the home must not hold up other connections.
+            async with in_order:
+                await self._route(request, parts)
+                await self._propose(parts)
+        else:
+            await self._propose(parts)
         try:
             return await by_partition(request["topics"], self._appended)
         except asyncio.CancelledError:  # the client has left, and Python would warn of each unawaited result
-            for append in appends:
-                append.close()
+            for _, part in parts:
+                part["offset"].close()
             raise
 
+    async def _route(self, request: Message, parts: list[tuple[str, Message]]) -> None:
+        """Add `log` to each spread partition, and for a transactional batch `claim` and perhaps `rejection`."""
+        logs = await self._routing.locator.locate((topic, part["partition"]) for topic, part in parts)
+        by_claim: dict[Claim, dict[TopicPartition, Log]] = {}
+        for topic, part in parts:
+            if (log := logs.get(place := (topic, part["partition"]))) is None:
+                continue
+            part["log"], data = log, part["records"] or b""
+            if (
+                request["transactional_id"]
+                and len(data) >= HEADER_BYTES
+                and self._routing.leadership.serves(log)
+            ):
+                if (head := Batch.read(data)).is_transactional:
+                    part["claim"] = Claim(request["transactional_id"], head.producer, head.epoch)
+                    by_claim.setdefault(part["claim"], {})[place] = log
+        # Other clients add partitions themselves. Their late batch must not begin a transaction.
+        for claim, places in by_claim.items() if request["version"] >= _ADDING_VERSION else ():
+            if rejection := await self._admission.add_written(claim, places):
+                for _, part in parts:
+                    if part.get("claim") == claim:
+                        part["rejection"] = rejection
+
+    async def _propose(self, parts: list[tuple[str, Message]]) -> None:
+        """Submit the batches, and add the awaitable `offset` to each partition."""
+        # Pipelined requests run concurrently. Propose under the lock to keep their order, but await the results
+        # outside it, so that the requests share disk syncs.
+        async with self._produce_lock:
+            await self._keys.refresh({topic: None for topic, _ in parts})
+            for _, part in parts:
+                part["records"] = part.get("rejection") or await _prepare(part["records"] or b"")
+            for topic, part in parts:
+                part["offset"] = self._append(
+                    part.get("log", HOME), topic, part["partition"], part["records"]
+                )
+
     def _append(
-        self, topic: str, partition: int, batch: bytes | TopicsError
+        self, log: Log, topic: str, partition: int, batch: bytes | TopicsError
     ) -> Coroutine[object, object, int]:
-        log = self._routing.log_of_partition(topic, partition)
-        if self._node.leader(log) != self._node.id:
+        if not self._routing.leadership.serves(log):
             return _reject(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
         if isinstance(batch, TopicsError):
             return _reject(Code(batch.code), batch.reason)
@@ -81,10 +124,17 @@ class RecordRequests:
             return _reject(Code.MESSAGE_TOO_LARGE, reason)
         if self._keys.has_keyless_record(topic, batch):
             return _reject(Code.INVALID_RECORD, f"{topic!r} is compacted, so each record needs a key")
-        return self._node.call(log, Topics.append, topic, partition, batch)
+        return self._node.call(log, class_of(log).append, topic, partition, batch)
 
     async def _appended(self, topic: str, part: Message) -> Message:
-        offset = await part["offset"]
+        try:
+            offset = await self._routing.leadership.while_leading(part.get("log", HOME), part["offset"])
+        except TopicsError as error:
+            if error.code == Code.NOT_LEADER_OR_FOLLOWER:
+                self._routing.locator.forget(topic)
+            elif error.code == Code.INVALID_TXN_STATE and "claim" in part:
+                await self._admission.raise_if_fenced(part["claim"])
+            raise
         self._notifier.notify((topic, part["partition"]))
         return {"offset": offset}
 
@@ -132,9 +182,10 @@ class RecordRequests:
         logs: dict[Log, list[int]] = {}
         results = [Read(Code.NOT_LEADER_OR_FOLLOWER)] * len(parts)
         readable = set(filter(self._routing.may_read, {part.topic for part in parts}))
+        located = await self._routing.locator.locate((part.topic, part.partition) for part in parts)
         for at, part in enumerate(parts):
             if part.topic in readable:
-                logs.setdefault(self._routing.log_of_partition(part.topic, part.partition), []).append(at)
+                logs.setdefault(located.get((part.topic, part.partition), HOME), []).append(at)
             else:
                 results[at] = Read(Code.TOPIC_AUTHORIZATION_FAILED)
         for log, places in logs.items():
@@ -142,22 +193,24 @@ class RecordRequests:
                 reads = await self._read_log(
                     log, [parts[at] for at in places], max_bytes, committed=committed
                 )
-            except CallError:  # clients look for the leader then
+            except (CallError, TopicsError):  # clients look for the leader then
                 continue
             for at, read in zip(places, reads, strict=True):
                 results[at] = read
                 max_bytes -= len(read.records)
+                if read.code == Code.NOT_LEADER_OR_FOLLOWER:
+                    self._routing.locator.forget(parts[at].topic)
         return results
 
     async def _read_log(self, log: Log, parts: list[Part], max_bytes: int, *, committed: bool) -> list[Read]:
         if not await self._routing.leads(log):
             return [Read(Code.NOT_LEADER_OR_FOLLOWER)] * len(parts)
-        method = Topics.read_committed if committed else Topics.read
+        method = class_of(log).read_committed if committed else class_of(log).read
         reads = await self._node.call(log, method, parts, max_bytes)
         if any(read.code == Code.OFFSET_OUT_OF_RANGE for read in reads):
             # This node may be a stale leader. Confirm the error first, because it makes a consumer reset its
             # offset.
-            await self._node.catch_up(log)
+            await self._routing.catch_up(log)
             reads = await self._node.call(log, method, parts, max_bytes)
         return reads
 
@@ -166,9 +219,9 @@ class RecordRequests:
         caught_up: dict[Log, asyncio.Task[None]] = {}
 
         async def find(topic: str, part: Message) -> Message:
-            log = await self._require_leader(topic, part["partition"])
+            log = await self._routing.require_leader(topic, part["partition"])
             if log not in caught_up:  # one read index serves the whole request
-                caught_up[log] = asyncio.create_task(self._node.catch_up(log))
+                caught_up[log] = asyncio.create_task(self._routing.catch_up(log))
             await caught_up[log]
             return await self._find_offset(log, topic, part, committed=request["isolation"])
 
@@ -176,16 +229,17 @@ class RecordRequests:
 
     async def _find_offset(self, log: Log, topic: str, part: Message, *, committed: bool) -> Message:
         partition, moment = part["partition"], part["time"]
-        (read,) = await self._node.call(log, Topics.read, [Part(topic, partition, 0, 0)], 0)
-        if read.code == Code.UNKNOWN_TOPIC_OR_PARTITION:
-            raise TopicsError(read.code, "there is no such partition")
+        (read,) = await self._node.call(log, class_of(log).read, [Part(topic, partition, 0, 0)], 0)
+        if read.code in (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.NOT_LEADER_OR_FOLLOWER):
+            self._routing.locator.forget(topic)
+            raise TopicsError(read.code, "there is no such partition here")
         end = read.stable if committed else read.end
         if moment in (_END, _START, _LOCAL_START):
             return {"offset": end if moment == _END else read.start}
         if moment == _LATEST:
-            offset_and_time = await self._node.call(log, Topics.latest, topic, partition)
+            offset_and_time = await self._node.call(log, class_of(log).latest, topic, partition)
         elif moment >= 0:
-            offset_and_time = await self._node.call(log, Topics.offset_since, topic, partition, moment)
+            offset_and_time = await self._node.call(log, class_of(log).offset_since, topic, partition, moment)
         else:
             raise TopicsError(Code.UNSUPPORTED_VERSION, f"the special timestamp {moment} is not supported")
         if offset_and_time is None or offset_and_time[0] >= end:
@@ -197,18 +251,13 @@ class RecordRequests:
         """Handle DeleteRecords: delete each partition's records before an offset."""
 
         async def delete(topic: str, part: Message) -> Message:
-            log = await self._require_leader(topic, part["partition"])
-            call = self._node.call(log, Topics.delete_records, topic, part["partition"], part["offset"])
-            return {"start": await call}
+            log = await self._routing.require_leader(topic, part["partition"])
+            call = self._node.call(
+                log, class_of(log).delete_records, topic, part["partition"], part["offset"]
+            )
+            return {"start": await self._routing.leadership.while_leading(log, call)}
 
         return await by_partition_concurrently(request["topics"], delete)
-
-    async def _require_leader(self, topic: str, partition: int) -> Log:
-        """Return the log that holds a partition. Raise `TopicsError` if this node is not its leader."""
-        log = self._routing.log_of_partition(topic, partition)
-        if not await self._routing.leads(log):
-            raise TopicsError(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
-        return log
 
 
 class KeyCheck:

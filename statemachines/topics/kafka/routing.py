@@ -1,22 +1,24 @@
 """`Routing`, which tells the request handlers the log of a partition or group, its leader, and the brokers.
 
-Currently all partitions and consumer groups of a state machine are in one log, so one node leads them all.
+Consumer groups, transactions and the catalog are in the home's log. So are all partitions, unless topics are spread.
 """
 
 import asyncio
 import time
-from typing import NewType
 
 import msgspec
 
 from raftlog import CallFailed, OwnNode
+from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Broker
 from statemachines.topics.roles import topic_part
+from statemachines.topics.spread.courier import Courier
+from statemachines.topics.spread.instructions import HOME
+from statemachines.topics.spread.instructions import Log as Log
+from statemachines.topics.spread.leadership import RecordLeadership
+from statemachines.topics.spread.locator import Locator
 
-Log = NewType("Log", int)
-"""The number of a replicated log. Each log has its own leader."""
-_ONLY_LOG = Log(0)
 _LEADER_SECONDS, _FIRST_LEADER_SECONDS = 2.0, 20.0
 """How long a node goes without a leader before it counts as cut off: normally, and right after its start."""
 _ADDRESS_WAIT_SECONDS = 1.0
@@ -33,12 +35,16 @@ class NoLeader(ConnectionError):
 class Routing:
     """Maps partitions and consumer groups to logs, and logs to the brokers that lead them."""
 
-    logs = (_ONLY_LOG,)
-    topic_list = _ONLY_LOG
+    logs = (HOME,)
+    """The logs that hold consumer groups."""
+    topic_list = HOME
     """The log that holds the lists of topics and brokers."""
 
     def __init__(self, node: OwnNode) -> None:
         self.node = node
+        self.locator = Locator(node)
+        self.courier = Courier(node)
+        self.leadership = RecordLeadership(node, self.courier)
         self._caught_up: dict[Log, int] = {}
         """For each log, the last term in which this node, as leader, applied all entries of earlier terms."""
         self._had_leader = False
@@ -49,11 +55,25 @@ class Routing:
         self.departures = 0
         """The number of times that this node has seen a broker go offline or leave the cluster."""
 
-    def log_of_partition(self, topic: str, partition: int) -> Log:
-        return _ONLY_LOG
+    @property
+    def local_record_logs(self) -> list[Log]:
+        """The record groups of which this node has a replica."""
+        return [Log(log) for log in range(1, self.node.attached_groups + 1) if self.node.has_replica(log)]
+
+    async def require_leader(self, topic: str, partition: int) -> Log:
+        """Return the log that holds a partition. Raise `TopicsError` if this node is not its leader."""
+        log = (await self.locator.locate([(topic, partition)])).get((topic, partition), HOME)
+        if not await self.leads(log):
+            self.locator.forget(topic)
+            raise TopicsError(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
+        return log
+
+    async def catch_up(self, log: Log) -> None:
+        """Confirm that a log which this node leads is current. Raises `CallFailed` or `TopicsError`."""
+        await self.leadership.while_leading(log, self.node.catch_up(log))
 
     def log_of_group(self, group: str) -> Log:
-        return _ONLY_LOG
+        return HOME
 
     def may_read(self, topic: str) -> bool:
         """Return whether the current connection's client may see the topic and its records."""
@@ -61,13 +81,13 @@ class Routing:
 
     async def leads(self, log: Log) -> bool:
         """Return whether this node leads the log and has applied all entries of earlier terms."""
-        if self._leader_id(log) != self.node.id:
+        if not (self.leadership.serves(log) if log else self._leader_id(log) == self.node.id):
             return False
         term = self.node.term(log)
         if self._caught_up.get(log) != term:
             try:
-                await self.node.catch_up(log)
-            except CallFailed:
+                await self.catch_up(log)
+            except (CallFailed, TopicsError):
                 return False
             self._caught_up[log] = term
         return True

@@ -15,6 +15,7 @@ from statemachines.topics.kafka.routing import NoLeader, Routing
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import TopicView
 from statemachines.topics.settings import PARTITIONS_VARIABLE
+from statemachines.topics.spread.courier import Undelivered
 
 _LEADER_SECONDS, _RETRY_SECONDS = 10.0, 0.1
 """How long a topic change waits for a leader, and the interval between its attempts."""
@@ -62,6 +63,7 @@ class TopicList:
             except MachineError as error:
                 if (code := code_of(error)) is not Code.TOPIC_ALREADY_EXISTS:
                     answers[name] = code
+        await asyncio.gather(*map(self._wait_for_partitions, missing))
         return answers | await self._existing(missing)
 
     async def _existing(self, names: list[str] | None) -> dict[str, TopicView]:
@@ -75,7 +77,7 @@ class TopicList:
             views = await self._node.call(self._log, Topics.topics, names)
         return [view for view in views if self._routing.may_read(view.name)]
 
-    async def change(self, method: Any, *arguments: object, only_check: bool = False) -> None:
+    async def change(self, method: Any, name: str, *arguments: object, only_check: bool = False) -> None:
         """Run a command that changes a topic, retrying while there is no leader. With `only_check`, only validate."""
         if only_check:
             await self._node.catch_up(self._log)
@@ -83,14 +85,23 @@ class TopicList:
         deadline = time.monotonic() + _LEADER_SECONDS
         while True:
             try:
-                await self._node.call(self._log, method, *arguments)
-                return
+                await self._node.call(self._log, method, name, *arguments)
+                break
             except CallFailed as error:  # not applied, so retry here: admin programs rarely do
                 if isinstance(error, CallForbidden) or time.monotonic() > deadline:
                     raise
                 if self._routing.is_cut_off:
                     raise NoLeader from None
                 await asyncio.sleep(_RETRY_SECONDS)
+        if method in (Topics.create, Topics.extend):
+            await self._wait_for_partitions(name)
+        elif not only_check:
+            await self._routing.courier.wait_for(name, confirm=method is not Topics.configure)
+
+    async def _wait_for_partitions(self, name: str) -> None:
+        """Wait for new spread partitions. If a record group is down, they exist all the same, without a leader."""
+        with suppress(Undelivered):
+            await self._routing.courier.wait_for(name)
 
 
 def topic_id(view: TopicView) -> bytes:

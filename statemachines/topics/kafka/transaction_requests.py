@@ -24,6 +24,8 @@ from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.roles import GROUP, TRANSACTION, topic_part
+from statemachines.topics.spread.locator import class_of
+from statemachines.topics.spread.outboxes import transaction_subject
 from statemachines.topics.transactions import (
     FENCED_EPOCH,
     MAX_IDS,
@@ -106,7 +108,7 @@ class TransactionRequests:
             call = self._node.call(
                 self._log, Topics.init_transactions, _claim(request), request["timeout_ms"]
             )
-            return self._wake(await call)
+            return await self._complete(request["transactional_id"], await call)
 
         async def new_producer() -> Message:
             return {"producer": await self._node.call(self._log, Topics.new_producer), "epoch": 0}
@@ -150,7 +152,7 @@ class TransactionRequests:
     ) -> Message:
         """Add partitions or a group to a transaction, and return the partitions that do not exist.
 
-        Usually no command is needed, because the first batch or offset begins the transaction implicitly.
+        Usually only spread partitions need a command: elsewhere the first batch or offset begins the transaction.
         """
         await self._check_leader()
         claim = _claim(request)
@@ -158,6 +160,8 @@ class TransactionRequests:
         if needs_adding and not unknown:
             await self._node.call(self._log, Topics.add_to_transaction, claim, places, group)
         self._tracker.note_added(claim, opened, count)
+        if needs_adding and places:
+            await self._routing.courier.wait_for(transaction_subject(claim.id))
         return {"unknown": unknown}
 
     async def _commit_offsets(self, opened: ConnectionOrder, request: Message) -> Message:
@@ -191,9 +195,8 @@ class TransactionRequests:
                 "begun": self._tracker.has_added(claim, count),
                 "renew": renew,
             }
-            return self._wake(
-                await self._node.call(self._log, Topics.end_transaction, claim, count, **options)
-            )
+            ended = await self._node.call(self._log, Topics.end_transaction, claim, count, **options)
+            return await self._complete(claim.id, ended)
 
         return await _response_of(end(), knows_fenced=request["version"] >= _FENCED_VERSION)
 
@@ -226,11 +229,16 @@ class TransactionRequests:
         self._node.set_gauge("open_transaction_seconds", _GAUGE, "id", ages)
         self._node.remark("transactions", "" if oldest is None else _warning(oldest, ages[oldest.id]))
 
-    def _wake(self, ended: Ended) -> Message:
-        """Wake the fetches on the partitions of an ended transaction, and return the producer's response."""
+    async def _complete(self, id: str, ended: Ended) -> Message:
+        """Wait until all partitions have their markers, also those of an earlier attempt. Return the response."""
+        self._wake(ended)
+        await self._routing.courier.wait_for(transaction_subject(id))
+        return {"producer": ended.producer, "epoch": ended.epoch}
+
+    def _wake(self, ended: Ended) -> None:
+        """Wake the fetches on the partitions of an ended transaction."""
         for place in ended.partitions:
             self._notifier.notify(place)
-        return {"producer": ended.producer, "epoch": ended.epoch}
 
 
 class TransactionAdmin:
@@ -278,11 +286,11 @@ class TransactionAdmin:
         """Handle DescribeProducers: return each partition's producers, and where their open transactions begin."""
 
         async def describe(topic: str, part: Message) -> Message:
-            await self._check_leader(Code.NOT_LEADER_OR_FOLLOWER)
+            log = await self._routing.require_leader(topic, part["partition"])
             producers = [
                 {"producer": producer.producer, "epoch": producer.epoch, "sequence": producer.sequence}
                 | ({} if producer.open_since is None else {"open_since": producer.open_since})
-                for producer in await self._node.call(self._log, Topics.producers, topic, part["partition"])
+                for producer in await self._node.call(log, class_of(log).producers, topic, part["partition"])
             ]
             return {"producers": producers}
 
@@ -305,7 +313,11 @@ class TransactionAdmin:
     async def _abort(self, marker: Message) -> None:
         if marker["commit"]:
             raise TopicsError(Code.INVALID_REQUEST, "only the producer can commit a transaction")
-        await self._check_leader(Code.NOT_LEADER_OR_FOLLOWER)
+        # Tools send the request to a partition's leader, which need not be the coordinator.
+        if self._node.attached_groups:
+            await self._node.catch_up(self._log)
+        else:
+            await self._check_leader(Code.NOT_LEADER_OR_FOLLOWER)
         for transaction in await self._node.call(self._log, Topics.transactions, only_open=True):
             if transaction.producer == marker["producer"]:
                 if transaction.epoch not in (marker["epoch"], FENCED_EPOCH):
@@ -313,6 +325,7 @@ class TransactionAdmin:
                         Code.INVALID_PRODUCER_EPOCH, f"the producer has the epoch {transaction.epoch}"
                     )
                 await self._node.call(self._log, Topics.abort_transaction, transaction.id, transaction.count)
+                await self._routing.courier.wait_for(transaction_subject(transaction.id))
 
     async def _check_leader(self, code: Code) -> None:
         if not await self._routing.leads(self._log):
@@ -416,7 +429,7 @@ async def _response_of(call: Awaitable[Message], *, knows_fenced: bool) -> Messa
     answer = await response_of(call, no_answer=Code.NOT_COORDINATOR, forbidden=forbidden)
     if answer.get("error") == Code.PRODUCER_FENCED and not knows_fenced:
         return {"error": Code.INVALID_PRODUCER_EPOCH}
-    # Some clients do not retry every request after CONCURRENT_TRANSACTIONS.
-    if answer.get("error") == Code.CONCURRENT_TRANSACTIONS:
+    # Some clients do not retry every request after these errors.
+    if answer.get("error") in (Code.CONCURRENT_TRANSACTIONS, Code.REQUEST_TIMED_OUT):
         return {"error": Code.COORDINATOR_LOAD_IN_PROGRESS}
     return answer

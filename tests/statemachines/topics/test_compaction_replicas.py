@@ -29,9 +29,9 @@ def compact(topics, now=0):
     """Until there is no more to do."""
     while True:
         assert topics.compact(now) == ""
-        if topics._compacting is None:
+        if topics._store._compacting is None:
             return
-        topics._compacting._thread.join()
+        topics._store._compacting._thread.join()
 
 
 def read(topics, offset=0):
@@ -72,7 +72,7 @@ def test_small_segments_are_merged(topics):
         if number % 50 == 0:
             compact(topics)
     compact(topics)
-    (part,) = topics._topics["t"].partitions
+    (part,) = topics._topics["t"].partitions.values()
     assert len(part.compactable_segments()) <= 3, "their number does not grow with what was ever written"
 
 
@@ -132,7 +132,7 @@ def test_records_deleted_during_compaction_stay_deleted(topics):
         write(topics, b"%d" % number)
     topics.compact(0)
     topics.delete_records("t", 0, 59)
-    topics._compacting._thread.join()
+    topics._store._compacting._thread.join()
     compact(topics)
     assert [offset for offset, *_ in read(topics, 59)] == [59]
     assert topics.sizes()["t"][0] < 1 << 20
@@ -145,7 +145,7 @@ def test_a_failed_compaction_changes_nothing_and_is_reported(topics, monkeypatch
     before = read(topics)
     monkeypatch.setattr(compaction, "_PROGRAM", "import sys; sys.exit('install cramjam')")
     topics.compact(0)
-    topics._compacting._thread.join()
+    topics._store._compacting._thread.join()
     assert topics.compact(0) == "install cramjam"
     assert read(topics) == before
     monkeypatch.undo()
@@ -162,7 +162,7 @@ def test_a_compaction_that_cannot_read_a_segment_ends_and_says_why(topics, monke
 
     monkeypatch.setattr(compaction.Segment, "pieces", pieces)
     topics.compact(0)
-    topics._compacting._thread.join(20)
+    topics._store._compacting._thread.join(20)
     assert topics.compact(0) == "the disk cannot be read"
 
 
@@ -229,8 +229,8 @@ def test_one_process_compacts_hundreds_of_partitions():
         for log_time in (1, HOUR):
             topics.append(Context(log_time=log_time), "t", partition, keyed(*pairs))
     topics.compact(0)
-    topics._compacting._thread.join()
-    assert (topics.compact(0), topics._compacting) == ("", None)
+    topics._store._compacting._thread.join()
+    assert (topics.compact(0), topics._store._compacting) == ("", None)
     reads = topics.read([Part("t", partition, 0, 1) for partition in range(300)], 1 << 20)
     kept = [[offset for offset, *_ in read_records(each.records)] for each in reads]
     assert kept == [[partition % 5 + 1] for partition in range(300)]

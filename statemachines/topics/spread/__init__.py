@@ -1,0 +1,10 @@
+"""Spread topics, whose partitions are in *record groups* (`raftlog docs spreading`).
+
+`Topics` is the *home*. It keeps the catalog, consumer groups and transactions, and decides every change in one command.
+Record groups learn those decisions from numbered instructions. In code, the number of a group is a `log`, because
+"group" means a consumer group here.
+
+- `instructions`: what the home sends. `outboxes`: the home's state. `record_group`: the receiving state machine.
+- `courier`: delivers instructions. `leadership`: the duties of a record group's leader. `locator`: finds partitions.
+- `admission`: adds partitions to transactions at their first batch.
+"""
