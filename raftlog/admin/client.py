@@ -224,6 +224,7 @@ class Operator:
         only_check: bool = False,
         shards: int = 0,
         replicas: int = 0,
+        attached: int = 0,
     ) -> AddedMachine:
         """Ask a node to add a state machine to its cluster or, with `only_check`, just to check the class.
 
@@ -234,7 +235,7 @@ class Operator:
                 safe.
             Refused: the state machine cannot be added. Nothing was changed.
         """
-        request = methods.AddMachine(name, spec, only_check, shards, replicas)
+        request = methods.AddMachine(name, spec, only_check, shards, replicas, attached)
         return await self.call(address, methods.ADD_MACHINE, request)
 
     async def change_placement(self, address: str, change: PlacementChange) -> PlacementStatus:

@@ -10,7 +10,7 @@ from raftlog.admin.codec import ListedMachine
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.status import describe_archive, known_archives
 from raftlog.admin.values import AddedMachine
-from raftlog.core.group_list import without_shard
+from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
 from raftlog.core.split import is_layout_name, public_name
@@ -106,17 +106,43 @@ async def add_machine(
         timeout,
         check=_CHECK,
     )
-
-    def is_led(reply: StatusReply) -> bool:
-        entries = [entry for entry in reply.machines if 0 <= entry.group - added.group < (shards or 1)]
-        own = {entry.group for entry in entries if not entry.replicas or reply.node_id in entry.nodes}
-        return bool(entries) and own <= {
-            status.group for status in reply.groups if status.leader or status.outsider
-        }
-
-    if late := await _wait_for_all(members, is_led, timeout):
+    groups = range(added.group, added.group + (shards or 1))
+    if late := await _wait_for_leaders(members, lambda entry: entry.group in groups, len(groups), timeout):
         raise ChangeUnknown(f"{added.name} is added, and does not run on {late} yet: see `raftlog status`")
     return added
+
+
+async def attach_groups(
+    members: Members,
+    name: str,
+    spec: str,
+    count: int,
+    *,
+    replicas: int = 0,
+    timeout: float,
+    on_warning: Callable[[str], None] = lambda text: None,
+) -> None:
+    """Attach placed groups of the class `spec` to a state machine until it has `count`, and wait for their leaders.
+
+    The state machine must be on all nodes. `replicas` defaults to that of its existing attached groups, or 3. The call
+    is idempotent, and warns and raises like `add_machine`.
+    """
+    if count < 1:  # the request would add a state machine
+        raise ChangeNotDone(f"the number of attached groups must be at least 1, not {count}")
+    name, view = name.strip().lower(), await members.wait_for_leader()
+    if reason := view.membership.versions.why_no_attached_groups():
+        raise ChangeNotDone(reason)
+    await _check_on_all(members, view.membership.members, MachineFlag(name=name, spec=spec), 0, on_warning)
+    await members.request_from_leader(
+        lambda address: members.operator.add_machine(address, name, spec, replicas=replicas, attached=count),
+        timeout,
+        check=_CHECK,
+    )
+    names = {shard_name(name, number) for number in range(1, count + 1)}
+    if late := await _wait_for_leaders(members, lambda entry: entry.name in names, count, timeout):
+        raise ChangeUnknown(
+            f"the groups of {name} are added, and do not run on {late} yet: see `raftlog status`"
+        )
 
 
 async def remove_machine(members: Members, name: str, *, timeout: float) -> GroupId:
@@ -231,6 +257,21 @@ async def _check_on_all(
                 f"{flag.spec} needs the same releases on all nodes: {first_name} has {first.releases}, "
                 f"{second_name} {second.releases}"
             )
+
+
+async def _wait_for_leaders(
+    members: Members, is_wanted: Callable[[ListedMachine], bool], count: int, timeout: float
+) -> str:
+    """Like `_wait_for_all`, until each member lists `count` wanted groups, and knows the leaders of its replicas."""
+
+    def is_led(reply: StatusReply) -> bool:
+        entries = list(filter(is_wanted, reply.machines))
+        own = {entry.group for entry in entries if not entry.replicas or reply.node_id in entry.nodes}
+        return len(entries) == count and own <= {
+            status.group for status in reply.groups if status.leader or status.outsider
+        }
+
+    return await _wait_for_all(members, is_led, timeout)
 
 
 async def _wait_for_all(members: Members, is_done: Callable[[StatusReply], bool], timeout: float) -> str:

@@ -88,6 +88,7 @@ class AddMachine(NamedTuple):
     only_check: bool
     shards: int
     replicas: int
+    attached: int = 0
 
 
 class RemoveMachine(NamedTuple):

@@ -21,7 +21,7 @@ from raftlog.core.split import Birth, Split
 MAX_GROUPS = 256
 """The max number of state machines in a cluster, and of placed replicas per node."""
 MAX_SHARDS = 1024
-"""The max number of shards of one state machine."""
+"""The max number of shards, or of attached groups, of one state machine."""
 MAX_PLACED_GROUPS = 4096
 
 _DEFAULT_POLICY = PlacementPolicy()
@@ -54,6 +54,22 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """The first state of a shard that a split has created."""
     is_first: bool = False
     """Whether this shard descends from group 0's state machine, whose class and unnamed requests it takes over."""
+    first_attached: GroupId | None = None
+    """For an attached group: the id of its home's attached group 1."""
+
+    @property
+    def is_attached(self) -> bool:
+        """Whether this is a placed group with its own class that belongs to a state machine on all nodes, its home.
+
+        The attached groups of `topics` are `topics.1`, `topics.2` and so on, with that number in `shard`. Their ids
+        need not be consecutive. They have the home's roles, get no unnamed requests, and are removed with the home.
+        """
+        return self.shard > 0 and not self.shards
+
+    @property
+    def first_group(self) -> GroupId:
+        """The first of the groups that share this group's class: shard 0, attached group 1, or the group itself."""
+        return (self.first_attached or self.id) if self.is_attached else GroupId(self.id - self.shard)
 
     @property
     def machine_name(self) -> str:
@@ -105,8 +121,14 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.groups[at] if at < len(self.groups) and self.groups[at].id == group else None
 
     def groups_of(self, machine_name: str) -> list[ListedGroup]:
-        """Return the group or the shards of a state machine."""
-        return [group for group in self.groups if group.machine_name == machine_name]
+        """Return the group or the shards of a state machine, without its attached groups."""
+        return [
+            group for group in self.groups if group.machine_name == machine_name and not group.is_attached
+        ]
+
+    def attached_to(self, machine_name: str) -> list[ListedGroup]:
+        """Return the attached groups of a state machine, in the order of their numbers."""
+        return [group for group in self.groups if group.is_attached and group.machine_name == machine_name]
 
     def placement_of(self, group: GroupId) -> Placement | None:
         listed = self.find(group)

@@ -24,8 +24,8 @@ LEVEL = 9
   `DJANGO_6_FUNCTIONS`, `SQL_TRANSACTION_OPTIONS`, `PROGRAM_FUNCTIONS`, `KNOWS_CALLERS` and `PLACES_GROUPS`.
 - Level 8: `SHARES_KEYS`, `RECORDS_RESULTS` and `MARKS_BACKUPS`.
 - Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
-  `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS`, `FAILS_OVER_FAST` and `SPLITS_SHARDS`. SQL commits
-  validate the order of rows.
+  `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS`, `FAILS_OVER_FAST`, `SPLITS_SHARDS` and
+  `ATTACHES_GROUPS`. SQL commits validate the order of rows.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -99,6 +99,8 @@ FAILS_OVER_FAST = 9
 """The first level at which followers campaign as soon as they have lost their connections to the leader."""
 SPLITS_SHARDS = 9
 """The first level at which an existing state machine may be placed, and split into more shards."""
+ATTACHES_GROUPS = 9
+"""The first level at which a state machine may have attached groups."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):
@@ -142,6 +144,15 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
         return (
             f"the cluster is at feature level {self.level}, and splitting or placing an existing state machine needs "
             f"{SPLITS_SHARDS}: upgrade every node first (`raftlog docs upgrading`)"
+        )
+
+    def why_no_attached_groups(self) -> str:
+        """Return why a cluster with these versions cannot attach groups to a state machine, or an empty string."""
+        if self.level >= ATTACHES_GROUPS:
+            return ""
+        return (
+            f"the cluster is at feature level {self.level}, and attached groups need {ATTACHES_GROUPS}: "
+            "upgrade every node first (`raftlog docs upgrading`)"
         )
 
     def why_unsupported(self, needs: "Versions") -> str:

@@ -70,6 +70,11 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
         """The name of the state machine, without the number of the shard."""
         return without_shard(self.name)
 
+    @property
+    def is_attached(self) -> bool:
+        """Whether this is an attached group, whose number is `shard`: see `ListedGroup.is_attached`."""
+        return self.shard > 0 and not self.shards
+
     def emits(self, kinds: Collection[str]) -> bool:
         """Return whether the state machine emits all these event types. Module names, which may differ, are ignored."""
         return _without_modules(kinds) <= _without_modules(self.events)

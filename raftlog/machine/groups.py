@@ -9,6 +9,7 @@ import msgspec
 from raftlog.core.group_list import (
     MAX_GROUPS,
     MAX_PLACED_GROUPS,
+    MAX_SHARDS,
     NO_GROUPS,
     GroupList,
     ListedGroup,
@@ -42,6 +43,12 @@ class NewGroup(msgspec.Struct, frozen=True):
 
     membership: Membership
     leader: NodeId
+
+    def placement(self, replicas: int, listed: GroupList) -> Placement:
+        """Return the group's placement in the list that follows `listed`."""
+        return Placement.on(
+            self.membership.voters, replicas=replicas, leader=self.leader, epoch=listed.changes + 1
+        )
 
 
 class ListRevision(msgspec.Struct, frozen=True):
@@ -118,8 +125,6 @@ class Groups(Machine):
             return existing.id
         if not groups:
             raise MachineNotChanged(f"{name} was removed meanwhile: try again")
-        if len(listed.placements) + len(groups) > MAX_PLACED_GROUPS:
-            raise MachineNotChanged(f"a cluster can have {MAX_PLACED_GROUPS:,} shards in total: use fewer")
         by_name_only = self._is_class_in_use(machine, first)
         added = [
             ListedGroup(
@@ -133,19 +138,50 @@ class Groups(Machine):
                 shard=shard,
                 shards=shards,
                 shard_rules=() if shard else shard_rules,
-                placement=Placement.on(
-                    group.membership.voters, replicas=replicas, leader=group.leader, epoch=listed.changes + 1
-                ),
+                placement=group.placement(replicas, listed),
             )
             for shard, group in enumerate(groups)
         ]
-        self._change(
-            groups=(*listed.groups, *added),
-            next_id=added[-1].id + 1,
-            first_name=listed.first_name or first.name,
-            cluster=cluster,
-        )
+        self._append_placed(added, first, cluster)
         return added[0].id
+
+    @command(errors=[MachineNotChanged])
+    def attach(
+        self,
+        name: str,
+        spec: str,
+        machine: str,
+        total: int,
+        replicas: int,
+        groups: list[NewGroup],
+        first: FirstMachine,
+        cluster: ClusterId,
+    ) -> int:
+        """Attach groups to a state machine until it has `total`, and return the first id. The command is idempotent."""
+        listed = self.listed
+        existing = check_attachable(listed, first, name, machine, total, replicas)
+        if len(existing) + len(groups) < total:
+            raise MachineNotChanged(f"{name} was removed meanwhile: try again")
+        first_attached = existing[0].id if existing else GroupId(listed.next_id)
+        added = [
+            ListedGroup(
+                id=GroupId(id),
+                name=shard_name(name, number),
+                spec=spec,
+                machine=machine,
+                membership=group.membership,
+                slot=0,
+                by_name_only=True,
+                shard=number,
+                placement=group.placement(replicas, listed),
+                first_attached=first_attached,
+            )
+            # A concurrent request may have added some of the groups.
+            for id, number, group in zip(count(listed.next_id), range(len(existing) + 1, total + 1), groups)
+        ]
+        if added:
+            self._append_placed(added, first, cluster)
+        return first_attached
 
     @command
     def place(
@@ -181,7 +217,7 @@ class Groups(Machine):
 
     @command(errors=[MachineNotChanged])
     def remove(self, group: int) -> None:
-        """Remove a group, and all other shards of its state machine, permanently. The command is idempotent."""
+        """Remove a group, and all other groups of its state machine, permanently. The command is idempotent."""
         listed = self.listed
         if (removed := listed.find(GroupId(group))) is None:
             if listed.was_removed(GroupId(group)):
@@ -218,11 +254,63 @@ class Groups(Machine):
             raise MachineNotChanged(f"a cluster has {MAX_GROUPS} machines at most: remove one first")
         return None
 
+    def _append_placed(self, added: list[ListedGroup], first: FirstMachine, cluster: ClusterId) -> None:
+        listed = self.listed
+        if len(listed.placements) + len(added) > MAX_PLACED_GROUPS:
+            raise MachineNotChanged(f"a cluster can have {MAX_PLACED_GROUPS:,} shards in total: use fewer")
+        self._change(
+            groups=(*listed.groups, *added),
+            next_id=added[-1].id + 1,
+            first_name=listed.first_name or first.name,
+            cluster=cluster,
+        )
+
     def _is_class_in_use(self, machine: str, first: FirstMachine) -> bool:
-        return machine in (first.machine, *(group.machine for group in self.listed.groups))
+        return machine in (
+            first.machine,
+            *(group.machine for group in self.listed.groups if not group.is_attached),
+        )
 
     def _change(self, **fields: object) -> None:
         self.listed = msgspec.structs.replace(self.listed, changes=self.listed.changes + 1, **fields)
+
+
+def check_attachable(
+    listed: GroupList, first: FirstMachine, name: str, machine: str, total: int, replicas: int
+) -> list[ListedGroup]:
+    """Return a state machine's attached groups. Raise MachineNotChanged unless it can have `total` of this class."""
+    home = next(iter(listed.groups_of(name)), None)
+    if is_layout_name(name) or (home is None and name != (listed.first_name or first.name)):
+        raise MachineNotChanged(f"the cluster has no state machine {name!r}: see `raftlog machine list`")
+    if home is not None and home.placement is not None:
+        raise MachineNotChanged(
+            f"{name} is {'sharded' if home.shards else 'placed'}, and only a state machine on all nodes can have "
+            f"attached groups: add one without --replicas and --shards, as in `raftlog machine add other={home.spec}`, "
+            "and use it instead"
+        )
+    if running_split(listed.splits, name) is not None:
+        raise MachineNotChanged(
+            f"{name} is being split, and shards cannot have attached groups: cancel the split"
+        )
+    if not 1 <= total <= MAX_SHARDS:
+        raise MachineNotChanged(
+            f"a state machine can have 1 to {MAX_SHARDS:,} attached groups, not {total:,}"
+        )
+    if not (existing := listed.attached_to(name)):
+        return []
+    if existing[0].machine != machine:
+        raise MachineNotChanged(f"the attached groups of {name} have another class: use {existing[0].spec}")
+    if total < len(existing):
+        raise MachineNotChanged(
+            f"{name} has {len(existing):,} attached groups already, and their number can only grow: ask for "
+            f"{len(existing):,} or more"
+        )
+    if replicas not in (0, present := listed.placements[existing[0].id].replicas):
+        raise MachineNotChanged(
+            f"the attached groups of {name} have {present} replicas: change their number with "
+            f"`raftlog placement replicas {name} {replicas}`"
+        )
+    return existing
 
 
 def _check_same_layout(existing: ListedGroup, shards: int, replicas: int) -> None:

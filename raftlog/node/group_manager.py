@@ -204,7 +204,7 @@ class GroupManager:
             return replica.applier.class_versions.newest
         if (listed := self.listed.find(group)) is None:
             return None
-        loaded = self._placed_classes.get(GroupId(group - listed.shard))
+        loaded = self._placed_classes.get(listed.first_group)
         # Calls must find the children of a split as soon as the list has them.
         return self.class_of(listed.birth.parent) if loaded is None and listed.birth else loaded
 
@@ -328,7 +328,8 @@ class GroupManager:
                 f"{name} is the cluster's first state machine, whose log lists all others: it cannot be removed"
             )
         if name != without_shard(name):
-            raise MachineNotChanged(f"{name} is a shard: only {first.machine_name} as a whole can be removed")
+            part = "an attached group" if first.is_attached else "a shard"
+            raise MachineNotChanged(f"{name} is {part}: only {first.machine_name} as a whole can be removed")
         (result,) = await self.propose(encode_call(Groups.remove, first.group))
         decode_result(Groups.remove, result)
         return first.group
@@ -497,7 +498,7 @@ class GroupManager:
         return [
             group
             for group in self.listed.groups
-            if group.placement and not group.shard and group.id not in self._placed_classes
+            if group.placement and group.id == group.first_group and group.id not in self._placed_classes
         ]
 
     def _keep_class(self, first: ListedGroup, machine: MakeMachine | str) -> None:
@@ -534,11 +535,7 @@ class GroupManager:
             machine = self._load(listed)
         except ValueError as error:
             return str(error)
-        if (
-            listed.shards
-            and isinstance(machine, type)
-            and (first := self.listed.find(GroupId(listed.id - listed.shard)))
-        ):
+        if listed.shards and isinstance(machine, type) and (first := self.listed.find(listed.first_group)):
             problem = why_keys_move(machine, dict(first.shard_rules))
             if problem and listed.birth:
                 return f"start this node with the class that the other nodes have run since the split. Here, {problem}"
@@ -685,9 +682,9 @@ class EndedLogs:
         name, recovered = self._opened.pop(group)
         last = max(committed, state.applied, min(recovered, stored))
         listed, skipped = wal.listed.find(group), tuple(replica.applier.skipped)
-        shard, placement = (0, None) if listed is None else (listed.shard, listed.placement)
+        first_shard, placement = (group, None) if listed is None else (listed.first_group, listed.placement)
         self.logs[group] = EndedLog(
-            first, tuple(entries), last, skipped, now, name, GroupId(group - shard), placement, size
+            first, tuple(entries), last, skipped, now, name, first_shard, placement, size
         )
         # The shards of a state machine count once, as long as all tails fit into the same memory.
         while len(self.logs) > MAX_GROUPS and (

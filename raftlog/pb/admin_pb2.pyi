@@ -664,6 +664,7 @@ class ListedMachine(_message.Message):
     spec: _builtins.str
     """the module:Class that nodes load; empty for group 0"""
     shard: _builtins.int
+    """without `shards`, the number of an attached group, from 1"""
     shards: _builtins.int
     """0: the state machine is not sharded. The name of a shard is NAME.SHARD"""
     replicas: _builtins.int
@@ -1188,6 +1189,7 @@ class AddMachineRequest(_message.Message):
     ONLY_CHECK_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    ATTACHED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """empty: derive the name from the class"""
     spec: _builtins.str
@@ -1197,6 +1199,8 @@ class AddMachineRequest(_message.Message):
     """0: not sharded"""
     replicas: _builtins.int
     """0: on all nodes or, with shards, on 3"""
+    attached: _builtins.int
+    """if set, attach groups of the class to the state machine `name` until it has this many"""
     def __init__(
         self,
         *,
@@ -1205,10 +1209,11 @@ class AddMachineRequest(_message.Message):
         only_check: _builtins.bool = ...,
         shards: _builtins.int = ...,
         replicas: _builtins.int = ...,
+        attached: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "only_check", b"only_check", "replicas", b"replicas", "shards", b"shards", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "name", b"name", "only_check", b"only_check", "replicas", b"replicas", "shards", b"shards", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -253,11 +253,12 @@ class OperatorService:
     # -- machines
 
     async def add_machine(
-        self, name: str, spec: str, *, only_check: bool, shards: int = 0, replicas: int = 0
+        self, name: str, spec: str, *, only_check: bool, shards: int = 0, replicas: int = 0, attached: int = 0
     ) -> AddedMachine:
         """Add a state machine to the cluster, or with `only_check` just verify that this node can load it.
 
         An empty `name` defaults to one derived from the class name. `Placer.add` explains `shards` and `replicas`.
+        With `attached`, the existing state machine `name` gets that many groups of the class: see `Placer.attach`.
         """
         node, group = self._node(), META_GROUP
         if len(spec) > _MAX_NAME_LENGTH:
@@ -270,7 +271,9 @@ class OperatorService:
             if shards and (problem := why_not_shardable(machine)):
                 raise MachineNotChanged(problem)
             code = await node.offload.run(partial(fingerprint, machine))
-            if not only_check and (shards or replicas):
+            if not only_check and attached:
+                group = await node.placer.attach(name, spec, machine, attached, replicas=replicas)
+            elif not only_check and (shards or replicas):
                 group = await node.placer.add(name, spec, machine, shards=shards, replicas=replicas)
             elif not only_check:
                 group = await node.machines.add(name, spec, machine)

@@ -31,7 +31,9 @@ def load_listed_machine(
     Raises:
         BadMachine: the class cannot be loaded, or its name differs from the one that the cluster has recorded.
     """
-    machine = configured.get(public_name(listed.name)) or load_further_machine(listed.spec)
+    # An attached group has its home's name, but not its class.
+    named = None if listed.is_attached else configured.get(public_name(listed.name))
+    machine = named or load_further_machine(listed.spec)
     if machine.name != listed.machine:
         raise BadMachine(
             f"its log was written by the class {listed.machine!r}, and this node has {machine.name!r} for it (a class "

@@ -103,7 +103,7 @@ class UpgradeChecks:
             await check.check_recorded_routes(wal)
 
     def _class_of(self, listed: ListedGroup) -> tuple[type[StateMachine], SourceStore]:
-        first = _first_group(listed)
+        first = listed.first_group
         if (loaded := self._classes.get(first)) is None:
             machine = self._options.class_of(listed)
             # The children of a split run the class that their parents have imported, perhaps long ago.
@@ -127,7 +127,7 @@ class UpgradeChecks:
     def _machine_check(
         self, listed: ListedGroup, machine: type[StateMachine], sources: SourceStore
     ) -> "MachineCheck":
-        first = _first_group(listed)
+        first = listed.first_group
         if first not in self._machines:
             routing = self._routing_check(listed, sources)
             self._machines[first] = self._make_machine_check(machine, routing, listed.shards)
@@ -137,7 +137,7 @@ class UpgradeChecks:
         """Return the check of the class by which the node routes calls, or None if there is only one group."""
         if listed.shards < 2:
             return None
-        first = _first_group(listed)
+        first = listed.first_group
         return self._make_check(sources.for_routing(first), first, listed.machine_name)
 
     @property
@@ -181,7 +181,7 @@ class UpgradeChecks:
         """
         if listed.birth is None or self._wal is None or not self._options.check_seconds:
             return
-        first = _first_group(listed)
+        first = listed.first_group
         routing = self._routing_check(listed, sources)
         if routing is None or routing.is_accepted or not sources.for_routing(first).is_first:
             return
@@ -195,10 +195,6 @@ class UpgradeChecks:
     def remove_ended(self, listed: GroupList) -> None:
         """Delete the stored sources of removed state machines, and of replicas that have moved away."""
         remove_ended_code(self._directory, listed, self._node)
-
-
-def _first_group(listed: ListedGroup) -> GroupId:
-    return GroupId(listed.id - listed.shard)
 
 
 class UpgradeCheck:

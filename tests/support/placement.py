@@ -9,7 +9,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.placement import PlacementChange
 from raftlog.core.split import Split, running_split
-from raftlog.core.versions import PLACES_GROUPS
+from raftlog.core.versions import ATTACHES_GROUPS, PLACES_GROUPS
 from raftlog.machine.calls import CallError
 from raftlog.machine.naming import spec_of_class
 from raftlog.node.placement.status import PlacementStatus
@@ -25,6 +25,20 @@ async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shard
         lambda node: node.placer.add(name, spec_of_class(machine), machine, shards=shards, replicas=replicas),
     )
     groups = list(range(first, first + (shards or 1)))
+    await until(lambda: all(group_leader(world, group) for group in groups), interval=0.1)
+    return groups
+
+
+async def add_attached(
+    world: SimulatedCluster, name: str, machine: type, count: int, *, replicas=0
+) -> list[int]:
+    """Attach groups to a state machine until it has `count`, wait until they have leaders, and return them all."""
+    await until(lambda: leader_of(world).node.status().membership.versions.level >= ATTACHES_GROUPS)
+    await _at_leader(
+        world,
+        lambda node: node.placer.attach(name, spec_of_class(machine), machine, count, replicas=replicas),
+    )
+    groups = [group.id for group in group_list(world).attached_to(name)]
     await until(lambda: all(group_leader(world, group) for group in groups), interval=0.1)
     return groups
 

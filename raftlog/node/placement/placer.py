@@ -25,7 +25,7 @@ from raftlog.core.placement import (
 )
 from raftlog.core.split import ParentReport
 from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
-from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup
+from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup, check_attachable
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
@@ -466,28 +466,14 @@ class Placer:
             raise MachineNotChanged(f"a state machine can have 1 to {MAX_SHARDS:,} shards, not {shards:,}")
         if shards and (problem := why_not_shardable(machine)):
             raise MachineNotChanged(problem)
-        listed = await self._prepare_change(PlacementChange())
-        # A concurrent request may clear the reports during the next await.
-        cluster = self.cluster_state(listed)
-        (template,) = await self._machines.initial_memberships([NewMachine(name, spec, machine)])
-        if set(template.ids) - cluster.nodes.keys():
-            raise CallFailed("add", Refusal("a membership change is in progress: try again"))
-        cluster = replace(cluster, nodes={node: cluster.nodes[node] for node in template.ids})
+        cluster, template = await self._prepare_addition(NewMachine(name, spec, machine))
+        listed = cluster.listed
         groups: list[NewGroup] = []
         if (existing := listed.groups_of(name)) and existing[0].machine == machine.name:
             _suggest_change(existing[0], shards, replicas)
         if not listed.groups_of(name):
-            usable = len(cluster.nodes.keys() - listed.policy.draining)
-            initial = replicas or max(min(DEFAULT_REPLICAS, usable), 1)
+            groups = await self._new_groups(cluster, template, name, shards or 1, replicas, DEFAULT_REPLICAS)
             replicas = replicas or DEFAULT_REPLICAS
-            check_capacity(cluster, initial, added=initial * (shards or 1))
-            chosen = await self._node.offload.run(
-                partial(place_new_groups, cluster, name, shards or 1, initial)
-            )
-            for nodes, leader in chosen:
-                voters = Membership.of_voters([member for member in template.members if member.id in nodes])
-                membership = replace(voters, versions=template.versions, restored_at=template.restored_at)
-                groups.append(NewGroup(membership, leader))
         first, own = self._machines.first_machine, self._node.cluster_id
         rules = tuple(sorted(shard_rules(machine).items())) if shards else ()
         body = encode_call(
@@ -495,6 +481,54 @@ class Placer:
         )
         (result,) = await self._machines.propose(body)
         return GroupId(decode_result(Groups.add_placed, result))
+
+    async def attach(
+        self, name: str, spec: str, machine: type[StateMachine], count: int, *, replicas: int = 0
+    ) -> GroupId:
+        """Attach groups of a class to the state machine `name` until it has `count`, and return attached group 1.
+
+        `replicas` defaults to that of the existing attached groups, or 3. Idempotent; raises like `add`.
+        """
+        cluster, template = await self._prepare_addition(NewMachine(name, spec, machine))
+        if problem := self._raft.state.membership.versions.why_no_attached_groups():
+            raise MachineNotChanged(problem)
+        first, own = self._machines.first_machine, self._node.cluster_id
+        existing = check_attachable(cluster.listed, first, name, machine.name, count, replicas)
+        if len(existing) == count:
+            return existing[0].id
+        default = cluster.listed.placements[existing[0].id].replicas if existing else DEFAULT_REPLICAS
+        groups = await self._new_groups(cluster, template, name, count - len(existing), replicas, default)
+        body = encode_call(
+            Groups.attach, name, spec, machine.name, count, replicas or default, groups, first, own
+        )
+        (result,) = await self._machines.propose(body)
+        return GroupId(decode_result(Groups.attach, result))
+
+    async def _prepare_addition(self, machine: NewMachine) -> tuple[ClusterState, Membership]:
+        """Return the cluster with the nodes that new groups may use, and a first membership of all those nodes."""
+        listed = await self._prepare_change(PlacementChange())
+        # A concurrent request may clear the reports during the next await.
+        cluster = self.cluster_state(listed)
+        (template,) = await self._machines.initial_memberships([machine])
+        if set(template.ids) - cluster.nodes.keys():
+            raise CallFailed("add", Refusal("a membership change is in progress: try again"))
+        return replace(cluster, nodes={node: cluster.nodes[node] for node in template.ids}), template
+
+    async def _new_groups(
+        self, cluster: ClusterState, template: Membership, name: str, count: int, replicas: int, default: int
+    ) -> list[NewGroup]:
+        """Choose `replicas` nodes for each new group or, if that is 0, as many as possible up to `default`."""
+        usable = len(cluster.nodes.keys() - cluster.listed.policy.draining)
+        initial = replicas or max(min(default, usable), 1)
+        check_capacity(cluster, initial, added=initial * count)
+        groups = []
+        for nodes, leader in await self._node.offload.run(
+            partial(place_new_groups, cluster, name, count, initial)
+        ):
+            voters = Membership.of_voters([member for member in template.members if member.id in nodes])
+            membership = replace(voters, versions=template.versions, restored_at=template.restored_at)
+            groups.append(NewGroup(membership, leader))
+        return groups
 
     async def change(self, change: PlacementChange) -> PlacementStatus:
         """Make a change unless it is a dry run, and return the plan that results. Raises like `add`.
@@ -524,6 +558,8 @@ class Placer:
 
     async def _first_placement(self, listed: GroupList, change: PlacementChange) -> dict[GroupId, Placement]:
         """Return a placement on the present members, if the change gives replicas to a state machine on all nodes."""
+        if listed.attached_to(change.machine):
+            return {}  # the change applies to the attached groups, whose home stays on all nodes
         if change.machine == self._machines.first_machine.name:
             raise MachineNotChanged(
                 f"{change.machine} is the cluster's first state machine, which stays on all nodes unless you split it: "

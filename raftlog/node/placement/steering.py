@@ -89,7 +89,7 @@ def check_capacity(cluster: ClusterState, replicas: int, added: int = 0) -> None
 
 
 def _groups_of(listed: GroupList, machine: str) -> list[ListedGroup]:
-    if groups := [group for group in listed.groups_of(machine) if group.placement is not None]:
+    if groups := [group for group in listed.groups if group.machine_name == machine and group.placement]:
         return groups
     names = ", ".join(dict.fromkeys(group.machine_name for group in listed.groups if group.placement))
     raise MachineNotChanged(

@@ -112,6 +112,11 @@ class SplitDriver:
             raise MachineNotChanged(problem)
         first = self._find(name)
         name = first.machine_name
+        if listed.attached_to(name):
+            raise MachineNotChanged(
+                f"{name} has attached groups, so it cannot be split: attach more groups instead, as "
+                "`raftlog topics spread --shards N` does"
+            )
         latest = next((split for split in reversed(listed.splits) if split.name == name), None)
         if latest is not None and latest.shards == shards:
             return latest

@@ -11,6 +11,7 @@ import msgspec
 
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
 from raftlog.core.split import is_layout_name, replacing_split
@@ -71,8 +72,8 @@ class GroupInfo(msgspec.Struct, frozen=True, kw_only=True):
 class OwnNode:
     """A front end's view of its local node.
 
-    The `group` argument of the methods is relative to the front end's state machine, and must be 0 whichever id the
-    group has in the cluster.
+    The `group` argument of the methods is relative to the front end's state machine: 0 is its own group, whichever id
+    that has in the cluster, and 1 to `attached_groups` are its attached groups.
 
     Commands are sent without a session. If a response is lost, the call raises `CallUnknown`, and only the front
     end's client can decide whether to retry. A call made while serving a connection needs the role of that
@@ -80,7 +81,9 @@ class OwnNode:
 
     For a placed state machine, the front end runs on every node. Unless `is_local`, calls are forwarded, queries are
     linearizable, and `leader`, `members` and the like are as of the last `catch_up`, `wait_for_change` or `events`.
-    While the front end has connections, the node also updates them twice a second.
+    While the front end has connections, the node also updates them twice a second. The same holds for an attached
+    group unless `has_replica`, except that the node does not update them by itself, and that a command which is still
+    queued for forwarding is dropped if its caller is cancelled.
 
     Example:
         async def serve(self, reader, writer):
@@ -98,6 +101,7 @@ class OwnNode:
         *,
         has_own_port: bool = False,
         always_forwards: bool = False,
+        is_attached: bool = False,
     ) -> None:
         """Create the view of one state machine.
 
@@ -108,11 +112,14 @@ class OwnNode:
             group: the id of the state machine's group in the cluster.
             always_forwards: forward the calls of a placed group even if this node has a replica, so that queries
                 never go back in time when replicas move.
+            is_attached: the view serves the calls of a home's view for one attached group.
         """
         self._context = context
         self._node = node
         self._group = group
-        self._placed = PlacedGroup(lambda: context.gateway, group)
+        self._placed = PlacedGroup(lambda: context.gateway, group, sheds_commands=is_attached)
+        self._attached_views: dict[int, OwnNode] = {}
+        self._attached_as_of = NO_GROUPS
         self._always_forwards = always_forwards
         self.advertised = advertised
         self.has_own_port = has_own_port
@@ -140,8 +147,21 @@ class OwnNode:
         """Whether calls use this node's own replica. For a placed state machine, this changes as replicas move."""
         return self._running(0) is not None
 
+    @property
+    def attached_groups(self) -> int:
+        """The number of the state machine's attached groups that this node knows."""
+        return len(self._attached())
+
+    def has_replica(self, group: int) -> bool:
+        """Return whether the group's calls use this node's own replica, as `is_local` does for group 0."""
+        if group and (attached := self._attached().get(group)):
+            return attached.is_local
+        return self._running(group) is not None
+
     def leader(self, group: int) -> NodeId | None:
         """Return the id of the group's leader, or None if this node knows no leader."""
+        if group and (attached := self._attached().get(group)):
+            return attached.leader(0)
         node = self._running(group)
         if node is not None:
             return node.leader_id(self._group)
@@ -157,16 +177,22 @@ class OwnNode:
 
     def term(self, group: int) -> Term:
         """Return the group's current term, or 0 if the group does not run here."""
+        if group and (attached := self._attached().get(group)):
+            return attached.term(0)
         node = self._running(group)
         return self._view(group).term if node is None else node.term(self._group)
 
     def log_time(self, group: int) -> Micros | None:
         """Return the log time that a command would get now, or None unless this node leads the group."""
+        if group and (attached := self._attached().get(group)):
+            return attached.log_time(0)
         node = self._running(group)
         return None if node is None else node.log_time(self._group)
 
     def members(self, group: int) -> tuple[NodeId, ...]:
         """Return the ids of the group's members, including learners."""
+        if group and (attached := self._attached().get(group)):
+            return attached.members(0)
         node = self._running(group)
         return self._view(group).members if node is None else node.member_ids(self._group)
 
@@ -178,6 +204,8 @@ class OwnNode:
         Example:
             voters = [member.name for member in self.node.status(0).members if member.is_voter]
         """
+        if group and (attached := self._attached().get(group)):
+            return attached.status(0)
         committed = applied = self.applied(group)
         known: Sequence[Member] = ()
         if node := self._running(group):
@@ -212,7 +240,9 @@ class OwnNode:
         return {
             machine.name: self.machine_by_id(machine.group)
             for machine in node.machines.directory.machines
-            if node.machines.class_of(machine.group) is not None and not is_layout_name(machine.name)
+            if node.machines.class_of(machine.group) is not None
+            and not is_layout_name(machine.name)
+            and not machine.is_attached
         }
 
     def machine_by_id(self, machine_id: int) -> "OwnNode":
@@ -242,11 +272,16 @@ class OwnNode:
 
     def applied(self, group: int) -> Index:
         """Return the index of the last entry that local queries reflect."""
+        if group and (attached := self._attached().get(group)):
+            return attached.applied(0)
         node = self._running(group)
         return self._view(group).applied if node is None else node.applied(self._group)
 
     async def wait_for_change(self, group: int) -> None:
         """Wait until `applied` or `leader` changes. Wakeups may be spurious, so call this in a loop."""
+        if group and (attached := self._attached().get(group)):
+            await attached.wait_for_change(0)
+            return
         if self._forwarding(group):
             await self._placed.wait_for_change()
         elif (node := self._running(group)) is None:
@@ -256,6 +291,8 @@ class OwnNode:
 
     def feature_level(self, group: int) -> int:
         """Return the feature level that all members of the group support; 0 if the group does not run here."""
+        if group and (attached := self._attached().get(group)):
+            return attached.feature_level(0)
         node = self._running(group)
         return (
             self._view(group).level if node is None else node.replica(self._group).membership.versions.level
@@ -263,6 +300,8 @@ class OwnNode:
 
     def restored_at(self, group: int) -> Index:
         """Return the last index of the backup from which the cluster was restored, or 0 if it never was."""
+        if group and (attached := self._attached().get(group)):
+            return attached.restored_at(0)
         node = self._running(group)
         return self._view(group).restored_at if node is None else node.restored_at(self._group)
 
@@ -278,6 +317,8 @@ class OwnNode:
             Compacted: this node no longer has the events at `start`.
             CallFailed: the state machine does not run here, emits no events, or its state cannot be trusted.
         """
+        if group and (attached := self._attached().get(group)):
+            return await attached.events(0, start, wait=wait, kinds=kinds)
         node = self._running(group)
         if (
             (own := self._node())
@@ -308,11 +349,15 @@ class OwnNode:
 
     def voters(self, group: int) -> tuple[NodeId, ...]:
         """Return the ids of the group's voters. A majority of them has every acknowledged command."""
+        if group and (attached := self._attached().get(group)):
+            return attached.voters(0)
         node = self._running(group)
         return self._view(group).voters if node is None else node.status(self._group).membership.voters
 
     def silent_members(self, group: int) -> tuple[NodeId, ...]:
         """Return the members that have not responded for an election timeout; empty unless this node leads."""
+        if group and (attached := self._attached().get(group)):
+            return attached.silent_members(0)
         node = self._running(group)
         return (
             () if node is None else tuple(peer.id for peer in node.status(self._group).peers if peer.silent)
@@ -377,6 +422,8 @@ class OwnNode:
                 means that the client lacks the role.
             CallUnknown: the command may or may not have been applied.
         """
+        if group and (attached := self._attached().get(group)):
+            return attached.call(0, method, *args, **kwargs)
         local, body = self._running(group), encode_call(method, *args, **kwargs)
         if (node := local or self._forwarding(group)) is None:
             return _decode_answer(method, refusal(Kind.FAILED, self._why_not_running(group)))
@@ -440,6 +487,9 @@ class OwnNode:
         Raises:
             CallFailed: no leader with a quorum is reachable, or the state machine does not run here.
         """
+        if group and (attached := self._attached().get(group)):
+            await attached.catch_up(0)
+            return
         if self._forwarding(group):
             await self._placed.refresh()
             return
@@ -455,6 +505,26 @@ class OwnNode:
     def _has_role(self, role: AccessRole, part: str) -> bool:
         permit = CURRENT_PERMIT.get()
         return permit is None or permit.why_denied(role, Scope(self.machine_name, part)) is None
+
+    def _attached(self) -> Mapping[int, "OwnNode"]:
+        """Return a view of each attached group, by number. A view outlives list changes, since it orders commands."""
+        if (node := self._node()) is not None and (
+            listed := node.machines.listed
+        ) is not self._attached_as_of:
+            create = partial(
+                OwnNode,
+                self._context,
+                self._node,
+                self.advertised,
+                always_forwards=self._always_forwards,
+                is_attached=True,
+            )
+            self._attached_as_of = listed
+            self._attached_views = {
+                group.shard: self._attached_views.get(group.shard) or create(group.id)
+                for group in listed.attached_to(listed.name_of(self._group))
+            }
+        return self._attached_views
 
     def _running(self, group: int) -> Node | None:
         """Return the node if `group` is 0 and the state machine runs here; otherwise None."""

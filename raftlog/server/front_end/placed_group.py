@@ -21,6 +21,8 @@ from raftlog.util.event_loop import future_of_callback
 _decode_view = msgspec.msgpack.Decoder(ReplicaView).decode
 _RETRY_SECONDS = 0.25
 _INTERRUPTED = refusal(Kind.UNKNOWN, "forwarding the command was interrupted; it may have happened")
+_MAX_QUEUED = 1024
+_QUEUE_FULL = refusal(Kind.FAILED, "too many commands are waiting for the group on other nodes: try again")
 
 _Call = Callable[[], Awaitable[Result]]
 _Done = Callable[[Result], None]
@@ -32,7 +34,14 @@ class PlacedGroup:
     Queries are linearizable, because consecutive queries may reach different replicas.
     """
 
-    def __init__(self, gateway: Callable[[], Gateway], group: GroupId) -> None:
+    def __init__(
+        self, gateway: Callable[[], Gateway], group: GroupId, *, sheds_commands: bool = False
+    ) -> None:
+        """With `sheds_commands`, a queued command is dropped if its caller is cancelled, and the queue has a bound.
+
+        That is for callers that time out and retry while the group has no quorum.
+        """
+        self._sheds_commands = sheds_commands
         self._gateway = gateway
         self._group = group
         self._in_order = asyncio.Lock()
@@ -89,9 +98,14 @@ class PlacedGroup:
             while self._local_commands:
                 self._local_finished.clear()
                 await self._local_finished.wait()
-            return await call()
+            return _INTERRUPTED if self._sheds_commands and answer.cancelled() else await call()
 
-        return future_of_callback(partial(self._start, self._in_order, after_local_commands))
+        if self._sheds_commands and self.pending_commands >= _MAX_QUEUED:
+            return future_of_callback(lambda done: done(_QUEUE_FULL))
+        answer: asyncio.Future[Result] = future_of_callback(
+            partial(self._start, self._in_order, after_local_commands)
+        )
+        return answer
 
     def _start(self, lock: asyncio.Lock, call: _Call, done: _Done) -> None:
         self.pending_commands += 1
