@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
-from raftlog.admin.codec import ListedMachine
+from raftlog.admin.codec import ListedMachine, is_attached
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.status import describe_archive, known_archives
 from raftlog.admin.values import AddedMachine
-from raftlog.core.group_list import shard_name, without_shard
+from raftlog.core.group_list import shard_name, why_invalid_attached_count, without_shard
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member
 from raftlog.core.split import is_layout_name, public_name
@@ -41,6 +41,8 @@ class MachineRow:
     """The number of nodes for each group, or 0 if the state machine is on all nodes."""
     splitting_into: int = 0
     """The number of shards after the running split, or 0."""
+    attached: tuple[GroupId, ...] = ()
+    """The ids of the state machine's attached groups."""
 
 
 async def list_machines(members: Members) -> list[MachineRow]:
@@ -65,6 +67,11 @@ async def list_machines(members: Members) -> list[MachineRow]:
             shards=entry.shards,
             replicas=entry.replicas,
             splitting_into=splitting.get(without_shard(entry.name), 0),
+            attached=tuple(
+                GroupId(other.group)
+                for other in listed
+                if is_attached(other) and without_shard(other.name) == entry.name
+            ),
         )
         for entry in sorted(listed, key=lambda entry: not entry.is_first)
         if not entry.shard and not is_layout_name(entry.name)
@@ -127,8 +134,8 @@ async def attach_groups(
     The state machine must be on all nodes. `replicas` defaults to that of its existing attached groups, or 3. The call
     is idempotent, and warns and raises like `add_machine`.
     """
-    if count < 1:  # the request would add a state machine
-        raise ChangeNotDone(f"the number of attached groups must be at least 1, not {count}")
+    if problem := why_invalid_attached_count(count):  # with 0, the request would add a state machine
+        raise ChangeNotDone(problem)
     name, view = name.strip().lower(), await members.wait_for_leader()
     if reason := view.membership.versions.why_no_attached_groups():
         raise ChangeNotDone(reason)
@@ -152,6 +159,10 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
     """
     rows = await list_machines(members)
     row = next((candidate for candidate in rows if candidate.name == name.strip().lower()), None)
+    if row is None and "." in name and any(each.name == without_shard(name) for each in rows):
+        raise ChangeNotDone(
+            f"{name} names a part of a state machine: only {without_shard(name)} as a whole can be removed"
+        )
     if row is None:
         raise ChangeNotDone(
             f"the cluster has no state machine {name!r}; it has: "
@@ -164,8 +175,9 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
     except ChangeNotDone:
         if any(candidate.group == row.group for candidate in await list_machines(members)):
             raise  # if the group is gone, an earlier attempt succeeded and its response was lost
+    groups = {*range(row.group, row.group + (row.shards or 1)), *row.attached}
     if late := await _wait_for_all(
-        members, lambda reply: not _runs_machine(reply, row.group, row.shards), timeout
+        members, lambda reply: groups.isdisjoint(status.group for status in reply.groups), timeout
     ):
         raise ChangeUnknown(f"{row.name} is removed, and still runs on {late}: see `raftlog status`")
     return row.group

@@ -346,6 +346,8 @@ def _choose_groups(
     class_of = {META_GROUP: first} | {listing.id: listing.machine for listing in listed.groups}
     if name:
         matches = [group for group in names if name.lower() in (names[group], listed.name_of(group))]
+        if listed.attached_to(name.lower()):  # a home and its attached groups have different classes
+            matches = [group for group in matches if class_of[group] in classes] or matches[:1]
     else:
         matches = [group for group in names if len(names) == 1 or class_of[group] in classes]
     if len({names[group] for group in matches}) != 1:

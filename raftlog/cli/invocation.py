@@ -10,7 +10,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
@@ -27,6 +27,7 @@ from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.client import BlockingClient
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.client.engine import SESSION_TTL
+from raftlog.machine.naming import spec_of_class
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
@@ -122,6 +123,49 @@ class Invocation:
     def refuse(self, sentence: str) -> Exception:
         """Return the exception to raise when a command has definitely failed (exit code 1)."""
         return CommandFailed(sentence)
+
+    def unfinished(self, sentence: str) -> Exception:
+        """Return the exception to raise when a wait has expired, and the command may have had effects (exit code 3)."""
+        return CommandFailed(sentence, Exit.UNKNOWN)
+
+    @staticmethod
+    def spinner(text: str) -> AbstractContextManager[object]:
+        """Return a context manager that shows a spinner with `text` if standard error is a terminal."""
+        from raftlog.cli.terminal import spinner
+
+        return spinner(text)
+
+    def member_names(self) -> dict[int, str]:
+        """Return the names of the cluster's voters and learners, by node id."""
+        from raftlog.admin.members import Members
+
+        view = self.run(lambda operator, addresses: Members(operator, addresses).wait_for_leader())
+        return {member.id: member.name for member in view.membership.members}
+
+    def attach_groups(
+        self, home: type[Machine], attached: type[Machine], count: int, *, replicas: int = 0
+    ) -> str:
+        """Give the state machine that `connect(home)` selects `count` attached groups in total, and return its name.
+
+        The groups run the class `attached`, and the home's front end calls them: see `OwnNode`. `replicas` defaults
+        to that of the existing attached groups, or 3. The call needs the admin role, and is idempotent.
+        """
+        from raftlog.admin.machines import attach_groups, list_machines
+        from raftlog.admin.members import Members
+        from raftlog.cli.terminal import print_note
+
+        with BlockingClient(self.addresses(), tls=self.tls(), deadline=self.timeout) as client:
+            chosen = choose_machine(client, self.machine, home.name)
+
+        async def attach(operator: "Operator", addresses: list[str]) -> str:
+            members = Members(operator, addresses)
+            name, spec = chosen or (await list_machines(members))[0].name, spec_of_class(attached)
+            await attach_groups(
+                members, name, spec, count, replicas=replicas, timeout=self.timeout, on_warning=print_note
+            )
+            return name
+
+        return self.run(attach)
 
     @staticmethod
     def die_of_sigint() -> int:

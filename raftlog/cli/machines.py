@@ -110,7 +110,7 @@ def listed_machine_loader(
     except BadMachine as error:
         raise click.UsageError(str(error)) from error
     overrides = {name or default_name(machine.name): machine for name, machine in loaded}
-    names = list(dict.fromkeys(public_name(group.name) for group in listed.groups))
+    names = list(dict.fromkeys(public_name(group.name) for group in listed.groups if not group.is_attached))
     if unknown := sorted(set(overrides) - {*names, *listed.removed_names}):
         raise click.UsageError(
             f"the cluster has no state machine {unknown[0]!r} other than its first; it has: "
@@ -121,6 +121,8 @@ def listed_machine_loader(
         try:
             return load_listed_machine(group, overrides)
         except BadMachine as error:
+            if group.is_attached:  # no flag names its class
+                raise click.UsageError(f"the attached group {group.name}: {error}") from error
             raise click.UsageError(
                 f"the state machine {public_name(group.name)}: {error}. After the first state machine's flag, "
                 f"--machine {public_name(group.name)}=module:Class names its class"
@@ -128,7 +130,7 @@ def listed_machine_loader(
 
     # Import every class now, so that a missing one is reported before any work starts.
     for listed_group in listed.groups:
-        if not (listed_group.shard or listed_group.is_first):
+        if listed_group.id == listed_group.first_group and not listed_group.is_first:
             load(listed_group)
     return load
 

@@ -29,7 +29,7 @@ class Lineage:
         if self._splits:
             oldest = self._splits[0]
             self.name, first, shards = oldest.name, oldest.first_parent, oldest.old_shards
-        elif (served := directory.of_group(group)) is not None:
+        elif (served := directory.of_group(group)) is not None and not served.is_attached:
             self.name, first, shards = served.machine_name, GroupId(group - served.shard), served.shards
         else:
             self.name, first, shards = "", group, 0

@@ -201,5 +201,12 @@ def without_shard(name: str) -> str:
     return name.partition(".")[0]
 
 
+def why_invalid_attached_count(count: int) -> str:
+    """Return why no state machine can have this number of attached groups, or an empty string."""
+    if 1 <= count <= MAX_SHARDS:
+        return ""
+    return f"a state machine can have 1 to {MAX_SHARDS:,} attached groups, not {count:,}"
+
+
 NO_GROUPS = GroupList()
 """The list of a cluster that has only ever had group 0."""

@@ -174,6 +174,9 @@ class MachineDirectory(msgspec.Struct, frozen=True):
             raise NoSuchMachine(
                 f"there is no shard {name!r}: {whole.machine_name} has the shards 0 to {whole.shards - 1}"
             )
+        home = without_shard(wanted)
+        if count := sum(one.is_attached and one.machine_name == home for one in self.machines):
+            raise NoSuchMachine(f"there is no group {name!r}: {home} has the attached groups 1 to {count}")
         raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
 
     @property
@@ -182,7 +185,7 @@ class MachineDirectory(msgspec.Struct, frozen=True):
         return tuple(sorted(self.machines + self.other_layouts, key=attrgetter("group")))
 
     def groups_in_all_layouts(self, name: str) -> list[ServedMachine]:
-        """Like `groups_named`, but a state machine's name also selects the parents and children of its splits."""
+        """Like `groups_named`, but a state machine's name also selects its attached groups and other layouts."""
         wanted = name.strip().lower()
         return [each for each in self.all_groups if public_name(each.name) == wanted] or self.groups_named(
             name

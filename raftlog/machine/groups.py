@@ -9,11 +9,11 @@ import msgspec
 from raftlog.core.group_list import (
     MAX_GROUPS,
     MAX_PLACED_GROUPS,
-    MAX_SHARDS,
     NO_GROUPS,
     GroupList,
     ListedGroup,
     shard_name,
+    why_invalid_attached_count,
 )
 from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
@@ -292,10 +292,8 @@ def check_attachable(
         raise MachineNotChanged(
             f"{name} is being split, and shards cannot have attached groups: cancel the split"
         )
-    if not 1 <= total <= MAX_SHARDS:
-        raise MachineNotChanged(
-            f"a state machine can have 1 to {MAX_SHARDS:,} attached groups, not {total:,}"
-        )
+    if problem := why_invalid_attached_count(total):
+        raise MachineNotChanged(problem)
     if not (existing := listed.attached_to(name)):
         return []
     if existing[0].machine != machine:

@@ -41,6 +41,8 @@ def layout_differences(
         if (group is None and name != first) or running_split(listed.splits, name):
             continue
         actual, placement = (0, None) if group is None else (group.shards, group.placement)
+        if attached := listed.attached_to(name):  # `placement replicas` changes only these
+            placement = attached[0].placement
         if (wanted := shards.get(name, actual)) != actual:
             flag = f" --replicas {replicas[name]}" if placement is None and name in replicas else ""
             remedy = (

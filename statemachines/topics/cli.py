@@ -1,6 +1,7 @@
 """The `raftlog topics` command, which runs a local cluster for Kafka clients, and its subcommands.
 
-`list` and `transactions` are here. The subcommands that manage links are in `links.cli`.
+`list` and `transactions` are here. The subcommands that manage links are in `links.cli`, and `spread` is in
+`spread.cli`.
 """
 
 import os
@@ -19,6 +20,7 @@ from statemachines.topics.links.cli import fill, follow, list_links, unlink
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, TopicView
 from statemachines.topics.settings import DEFAULTS, PARTITIONS_VARIABLE, split_list
+from statemachines.topics.spread.cli import spread
 from statemachines.topics.transactions import Transaction
 
 MACHINE = "statemachines.topics:Topics"
@@ -65,7 +67,8 @@ def topics(
     """Run a local cluster for Apache Kafka clients until Ctrl-C.
 
     This is `raftlog cluster` with the topics state machine and its Kafka port. With a COMMAND, nothing is started:
-    the commands list the topics of a running cluster, connect them to tables and events, or show open transactions.
+    the commands list or spread the topics of a running cluster, connect them to tables and events, or show open
+    transactions.
     """
     if context.invoked_subcommand is not None:
         if any(context.get_parameter_source(name) is not ParameterSource.DEFAULT for name in context.params):
@@ -173,5 +176,5 @@ def _line(transaction: dict[str, Any]) -> str:
     return printable(f"{transaction['id']}: {age}; {', '.join(parts)}")
 
 
-for _command in (list_topics, follow, fill, list_links, unlink, transactions):
+for _command in (list_topics, follow, fill, list_links, unlink, transactions, spread):
     topics.add_command(_command)

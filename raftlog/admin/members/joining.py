@@ -132,9 +132,9 @@ def _check_compatible(
 
 
 async def _check_further_machines(view: MembersView, load_class: LoadClass) -> None:
-    # Of the shards of a state machine, check the one with the highest version.
+    # Of the shards or the attached groups of a state machine, check the one with the highest version.
     by_name = {
-        machine.name: machine
+        (machine.name, machine.is_attached): machine
         for machine in sorted(view.further, key=lambda machine: machine.version)
         if not machine.is_first
     }
@@ -147,6 +147,7 @@ async def _check_further_machines(view: MembersView, load_class: LoadClass) -> N
             machine=machine.machine,
             membership=view.membership,
             slot=0,
+            shard=1 if machine.is_attached else 0,
         )
         try:
             machine_class = await load_class(listed)

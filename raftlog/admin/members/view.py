@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.codec import SPLIT_STATUS, read_member, read_placement, read_versions
+from raftlog.admin.codec import SPLIT_STATUS, is_attached, read_member, read_placement, read_versions
 from raftlog.admin.values import SplitStatus
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
@@ -40,6 +40,8 @@ class FurtherMachine:
     """The version of the class that is in force, or 0 if unknown."""
     is_first: bool = False
     """Whether this is a shard of the first state machine, whose class each node is started with."""
+    is_attached: bool = False
+    """Whether this is an attached group, which has its home's `name` and its own class."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -109,6 +111,7 @@ class MembersView:
                     spec=machine.spec,
                     version=versions.get(machine.group, 0),
                     is_first=machine.is_first,
+                    is_attached=is_attached(machine),
                 )
                 for machine in status.machines[1:]
             ),

@@ -63,7 +63,7 @@ async def _kill(invocation: Invocation, name: str, directory: Path, machine: str
 
 def _leader(answers: NodeStatuses, machine: str | None) -> StatusReply | None:
     first, *others = select_groups(group_views(answers.values()), machine)
-    if machine and others:
+    if machine and any(view.listed.shards for view in others):
         raise click.UsageError(
             f"each shard of {machine} has its own leader: name one, as in --machine {first.name}"
         )

@@ -59,11 +59,21 @@ def list_(invocation: Invocation) -> None:
             for row in rows
             if row.splitting_into
         ),
+        *(
+            f"{row.name} has attached groups up to {shard_name(row.name, len(row.attached))}: see `raftlog status`"
+            for row in rows
+            if row.attached
+        ),
     )
 
 
 def _as_json(row: MachineRow) -> dict[str, object]:
-    is_shown = {"shards": row.replicas, "replicas": row.replicas, "splitting_into": row.splitting_into}
+    is_shown = {
+        "shards": row.replicas,
+        "replicas": row.replicas,
+        "splitting_into": row.splitting_into,
+        "attached": row.attached,
+    }
     return {key: value for key, value in asdict(row).items() if is_shown.get(key, True)}
 
 

@@ -12,6 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Operator
+from raftlog.admin.codec import is_attached
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.members import Members, placement
 from raftlog.admin.redundancy import Redundancy
@@ -101,6 +102,10 @@ def locate(invocation: Invocation, key: str, machine: str | None) -> None:
         views = [view for view in views if view.listed.shards] or views
     if len(names := sorted({public_name(view.name) for view in views})) > 1:
         raise CommandFailed(f"name the state machine with --machine: one of {', '.join(names)}")
+    if is_attached(views[0].listed):
+        raise CommandFailed(
+            f"{names[0]} has attached groups, which keys do not select: see `raftlog placement explain {views[0].name}`"
+        )
     # During a split, the groups differ in their number of shards.
     for view in views:
         if view.listed.shard == shard_of_key(os.fsencode(key), view.listed.shards or 1):
@@ -193,7 +198,10 @@ def undrain(invocation: Invocation, names: tuple[str, ...], dry_run: bool) -> No
 @_dry_run_option
 @click.pass_obj
 def replicas(invocation: Invocation, name: str, count: int, dry_run: bool) -> None:
-    """Change the number of replicas of a state machine. A state machine on all nodes becomes placed."""
+    """Change the number of replicas of a state machine. A state machine on all nodes becomes placed.
+
+    For spread topics, only the record groups change.
+    """
     _change(invocation, PlacementChange(machine=name.strip().lower(), replicas=count, dry_run=dry_run))
 
 

@@ -106,6 +106,8 @@ def _select_groups(names: Mapping[GroupId, str], machine: str, *, only_one: bool
     A change needs `only_one`, because entry numbers repeat across logs and a wrongly skipped command is lost.
     """
     matches = [group for group, name in names.items() if machine.lower() in ("", name, without_shard(name))]
+    if only_one:  # the name of a home also matches its attached groups
+        matches = [group for group in matches if names[group] == machine.lower()] or matches
     if only_one and machine and len(matches) > 1:
         raise click.UsageError(
             f"each shard of {machine} has its own log: name one, as in --machine {names[matches[0]]}"

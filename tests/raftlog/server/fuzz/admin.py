@@ -104,6 +104,7 @@ class AdminRequests:
             case pb.AddMachineRequest():
                 message.name, message.spec = values.pick("a", "b", "c", ""), values.pick(*_SPECS[:4])
                 message.shards, message.replicas = values.pick(0, 0, 2), values.pick(0, 1, message.replicas)
+                message.attached = values.pick(0, 0, 0, 2)
             case pb.TransferRequest():
                 message.target = self._member_id()
 
