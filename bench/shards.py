@@ -36,7 +36,7 @@ from raftlog.machine.naming import MachineFlag
 from statemachines.kv import KeyValue
 
 _VALUE = Random(0).randbytes(1000)
-_SETUP_SECONDS = 120.0
+SETUP_SECONDS = 120.0
 
 
 class Load(NamedTuple):
@@ -60,16 +60,20 @@ class Share(msgspec.Struct):
 
 async def _add_shards(nodes: RaftlogNodes, shards: int) -> None:
     """Add the store, and wait until each shard has its preferred leader."""
-    async with Operator() as operator, asyncio.timeout(_SETUP_SECONDS):
+    async with Operator() as operator, asyncio.timeout(SETUP_SECONDS):
         members = Members(operator, nodes.addresses)
-        await add_machine(members, MachineFlag.parse("kv"), timeout=_SETUP_SECONDS, shards=shards, replicas=3)
-        while True:
-            if all(view.newest.leader == view.newest.preferred for view in await members.groups()):
-                return
-            await asyncio.sleep(0.5)
+        await add_machine(members, MachineFlag.parse("kv"), timeout=SETUP_SECONDS, shards=shards, replicas=3)
+        await wait_for_preferred_leaders(members)
 
 
-def _processor_seconds(nodes: RaftlogNodes) -> list[float]:
+async def wait_for_preferred_leaders(members: Members) -> None:
+    while True:
+        if all(view.newest.leader == view.newest.preferred for view in await members.groups()):
+            return
+        await asyncio.sleep(0.5)
+
+
+def processor_seconds(nodes: RaftlogNodes) -> list[float]:
     """Return each node's processor time, including its finished snapshot processes."""
     return [cpu_used(pid).whole + children_cpu_seconds(pid) for pid in nodes.processes.values()]
 
@@ -78,14 +82,14 @@ async def _run_load(
     client: Client, nodes: RaftlogNodes, load: Load, seconds: float, keys: Iterator[int]
 ) -> float:
     """Write new keys at the load's rate, and return the busiest node's microseconds per command."""
-    before, begun = _processor_seconds(nodes), time.monotonic()
+    before, begun = processor_seconds(nodes), time.monotonic()
     requests = max(round(seconds * load.requests_per_second), 1)
     async with asyncio.TaskGroup() as tasks:
         for number in range(requests):
             await asyncio.sleep(begun + number / load.requests_per_second - time.monotonic())
             puts = [(f"key {next(keys)}", _VALUE[: load.value_bytes]) for _ in range(load.puts_per_request)]
             tasks.create_task(client.call_many(KeyValue.put, puts))
-    busiest = max(after - used for used, after in zip(before, _processor_seconds(nodes), strict=True))
+    busiest = max(after - used for used, after in zip(before, processor_seconds(nodes), strict=True))
     return 1e6 * busiest / (requests * load.puts_per_request)
 
 
@@ -108,7 +112,7 @@ async def _measure(
                 )
 
 
-def _allocated_bytes(directory: pathlib.Path) -> int:
+def allocated_bytes(directory: pathlib.Path) -> int:
     total = 0
     for file in directory.rglob("*"):
         with suppress(FileNotFoundError):
@@ -153,7 +157,7 @@ def main(
             uvloop.run(_add_shards(clusters[-1], shards))
         uvloop.run(_measure(clusters, shares, rounds, seconds, bar))
         for share, directory in zip(shares, directories, strict=True):
-            share.disk_bytes = max(map(_allocated_bytes, directory.iterdir()))
+            share.disk_bytes = max(map(allocated_bytes, directory.iterdir()))
     columns = [column for load in _LOADS for column in (f"{load.name} puts, µs", "ratio")]
     shown, first = (
         table(f"The busiest node, with {shards} shards", ["nodes"], [*columns, "disk, MiB", "ratio"]),

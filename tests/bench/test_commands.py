@@ -10,7 +10,19 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from bench import against, failover, groups, growth, large, large_cluster, pauses, reads, shards, splitting
+from bench import (
+    against,
+    failover,
+    groups,
+    growth,
+    large,
+    large_cluster,
+    pauses,
+    reads,
+    shards,
+    splitting,
+    spreading,
+)
 from bench.__main__ import main
 from bench.processes import python
 from bench.systems import SYSTEMS
@@ -65,6 +77,13 @@ def test_shards_are_measured(tmp_path: Path) -> None:
     (share,) = run_for_json(tmp_path, shards.main, "--nodes 3 --shards 2 --rounds 1 --seconds 0.5")
     assert list(share["micros"]) == ["single", "batched", "bulk"]
     assert share["disk_bytes"] > 0
+
+
+@pytest.mark.accept
+def test_spread_topics_are_measured(tmp_path: Path) -> None:
+    (share,) = run_for_json(tmp_path, spreading.main, "--nodes 3 --shards 2 --rounds 1 --seconds 0.5")
+    assert share["millis_per_mb"][0] > 0
+    assert share["disk_bytes"] > 1e6
 
 
 @pytest.mark.accept
