@@ -343,7 +343,9 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
     )
     machines = ", ".join(
         dict.fromkeys(
-            f"{public_name(group.name)}={group.spec}" for group in listed.groups if not group.is_first
+            f"{public_name(group.name)}={group.spec}"
+            for group in listed.groups
+            if not (group.is_first or group.is_attached)
         )
     )
     return (
