@@ -66,7 +66,7 @@ class OrderedEngine(Engine):
         if self._release_timer is not None:
             self._release_timer.cancel()
 
-    async def run_with_key(self, key: str, *call: object) -> Result:
+    async def run_with_key(self, key: str, *call: object, is_probe: bool = False) -> Result:
         raise ValueError(
             "a pipeline cannot order commands with idempotency keys: call them on the client itself"
         )

@@ -74,7 +74,9 @@ class ConfigRequests:
             "advertised.listeners": f"{broker.host}:{broker.port}",
             "auto.create.topics.enable": "true",
             "broker.id": id,
-            "default.replication.factor": str(len(self._node.members(self._routing.topic_list))),
+            "default.replication.factor": str(
+                await self._routing.spread_replicas() or len(self._node.members(self._routing.topic_list))
+            ),
             "delete.topic.enable": "true",
             "node.id": id,
             "num.partitions": str(self._topics.default_partitions),
@@ -109,8 +111,11 @@ class ConfigRequests:
         async def configure(resource: Message) -> None:
             if resource["kind"] != _TOPIC:
                 raise TopicsError(Code.INVALID_REQUEST, "only topics have settings that can be changed")
-            settings = changed(resource["settings"], (await self._topic(resource["name"])).settings)
-            check_cluster_supports(self._routing, settings)
+            topic = await self._topic(resource["name"])
+            settings = changed(resource["settings"], topic.settings)
+            check_cluster_supports(
+                self._routing, settings, await self._routing.spread_replicas() if topic.logs else 0
+            )
             await self._topics.change(
                 Topics.configure, resource["name"], settings, only_check=request["only_check"]
             )
@@ -131,7 +136,7 @@ def topic_settings(routing: Routing, overrides: Mapping[str, str]) -> list[Messa
     return [_describe_topic_setting(routing, name, overrides) for name in SETTINGS]
 
 
-def check_cluster_supports(routing: Routing, settings: Settings) -> None:
+def check_cluster_supports(routing: Routing, settings: Settings, spread_replicas: int = 0) -> None:
     """Raise `TopicsError` for valid settings that this cluster cannot honour.
 
     Compaction needs all compression codecs, and `min.insync.replicas` cannot exceed a majority of the voters.
@@ -141,7 +146,7 @@ def check_cluster_supports(routing: Routing, settings: Settings) -> None:
         raise TopicsError(Code.INVALID_CONFIG, reason)
     copies = settings.get("min.insync.replicas")
     if copies is not None and SETTINGS["min.insync.replicas"].allows(copies):
-        voters = len(routing.node.voters(routing.topic_list))
+        voters = spread_replicas or len(routing.node.voters(routing.topic_list))
         majority = voters // 2 + 1
         # Like Kafka, require no more copies than there are replicas.
         if min(int(copies), voters) > majority:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
+from typing import Any
 
 import msgspec
 
@@ -74,7 +75,7 @@ class RecordRequests:
                 part["offset"].close()
             raise
 
-    async def _route(self, request: Message, parts: list[tuple[str, Message]]) -> None:
+    async def _route(self, request: Message, parts: list[tuple[str, dict[str, Any]]]) -> None:
         """Add `log` to each spread partition, and for a transactional batch `claim` and perhaps `rejection`."""
         logs = await self._routing.locator.locate((topic, part["partition"]) for topic, part in parts)
         by_claim: dict[Claim, dict[TopicPartition, Log]] = {}
@@ -97,7 +98,7 @@ class RecordRequests:
                     if part.get("claim") == claim:
                         part["rejection"] = rejection
 
-    async def _propose(self, parts: list[tuple[str, Message]]) -> None:
+    async def _propose(self, parts: list[tuple[str, dict[str, Any]]]) -> None:
         """Submit the batches, and add the awaitable `offset` to each partition."""
         # Pipelined requests run concurrently. Propose under the lock to keep their order, but await the results
         # outside it, so that the requests share disk syncs.

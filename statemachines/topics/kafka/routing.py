@@ -60,6 +60,11 @@ class Routing:
         """The record groups of which this node has a replica."""
         return [Log(log) for log in range(1, self.node.attached_groups + 1) if self.node.has_replica(log)]
 
+    async def spread_replicas(self) -> int:
+        """Return how many replicas a spread partition has, or 0 if no record group has announced its replicas."""
+        groups = await self.node.call(HOME, Topics.record_groups) if self.node.attached_groups else {}
+        return min(filter(None, (len(group.leader.replicas) for group in groups.values())), default=0)
+
     async def require_leader(self, topic: str, partition: int) -> Log:
         """Return the log that holds a partition. Raise `TopicsError` if this node is not its leader."""
         log = (await self.locator.locate([(topic, partition)])).get((topic, partition), HOME)

@@ -1,7 +1,9 @@
 """Handles CreateTopics, CreatePartitions, DeleteTopics and DescribeLogDirs."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 
+from raftlog import CallError
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.config_requests import check_cluster_supports, topic_settings
 from statemachines.topics.kafka.responses import handle_concurrently
@@ -10,13 +12,15 @@ from statemachines.topics.kafka.schema import NO_UUID, Message
 from statemachines.topics.kafka.topic_list import TopicList, topic_id
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import TopicView
+from statemachines.topics.settings import split_spread_option
+from statemachines.topics.spread.record_group import RecordGroup
 
 _DESCRIBED_VERSION = 5
 """The first version of CreateTopics whose response describes the new topic."""
 
 
 class TopicRequests:
-    """Handles topic administration. Every node holds every partition, whichever replicas a request assigns."""
+    """Handles topic administration. A partition has the replicas of its group, whichever a request assigns."""
 
     def __init__(self, routing: Routing, topics: TopicList) -> None:
         self._routing = routing
@@ -29,16 +33,17 @@ class TopicRequests:
         return await _for_each(request["topics"], lambda topic: self._create(topic, request))
 
     async def _create(self, topic: Message, request: Message) -> Message:
-        name, brokers = topic["name"], len(self._node.members(self._log))
-        if topic["replicas"] != -1 and not 1 <= topic["replicas"] <= brokers:
-            reason = f"all {brokers} nodes have every partition: there cannot be {topic['replicas']} replicas"
-            raise TopicsError(Code.INVALID_REPLICATION_FACTOR, reason)
-        count = self._count_partitions(topic)
-        await self._check_replicas(topic["assignments"])
         settings = {
             setting["name"]: setting["value"] for setting in topic["settings"] if setting["value"] is not None
         }
-        check_cluster_supports(self._routing, settings)
+        spread_replicas = await self._routing.spread_replicas() if split_spread_option(settings)[0] else 0
+        name, brokers = topic["name"], spread_replicas or len(self._node.members(self._log))
+        if topic["replicas"] != -1 and not 1 <= topic["replicas"] <= brokers:
+            reason = f"each partition is on {brokers} nodes: there cannot be {topic['replicas']} replicas"
+            raise TopicsError(Code.INVALID_REPLICATION_FACTOR, reason)
+        count = self._count_partitions(topic)
+        await self._check_replicas(topic["assignments"])
+        check_cluster_supports(self._routing, settings, spread_replicas)
         await self._topics.change(Topics.create, name, count, settings, only_check=request["only_check"])
         if request["version"] < _DESCRIBED_VERSION:
             return {}
@@ -95,20 +100,25 @@ class TopicRequests:
     async def describe_disks(self, request: Message) -> Message:
         """Handle DescribeLogDirs: return the size of each partition on this node."""
         with self._node.unchecked():
-            sizes = await self._node.call(self._log, Topics.sizes)
+            in_home = await self._node.call(self._log, Topics.sizes)
+            sizes = {name: dict(enumerate(listed)) for name, listed in in_home.items() if listed}
+            for log in self._routing.local_record_logs:
+                with suppress(CallError):  # the replica is offline
+                    for name, stored in (await self._node.call(log, RecordGroup.partition_sizes)).items():
+                        sizes.setdefault(name, {}).update(stored)
         sizes = {
             name: partition_sizes for name, partition_sizes in sizes.items() if self._routing.may_read(name)
         }
         wanted = request["topics"]
         if wanted is None:
-            wanted = [{"name": name, "partitions": range(len(sizes[name]))} for name in sizes]
+            wanted = [{"name": name, "partitions": sorted(sizes[name])} for name in sizes]
         topics = [
             {
                 "name": topic["name"],
                 "partitions": [
                     {"partition": at, "size": sizes[topic["name"]][at]}
                     for at in topic["partitions"]
-                    if 0 <= at < len(sizes.get(topic["name"], ()))
+                    if at in sizes.get(topic["name"], ())
                 ],
             }
             for topic in wanted

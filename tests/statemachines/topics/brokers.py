@@ -6,16 +6,21 @@ from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
 from raftlog import decode_result, encode_call
+from raftlog.admin import Operator
 from raftlog.admin.bootstrap import InitialCluster
+from raftlog.admin.machines import attach_groups
+from raftlog.admin.members import Members
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.server import Address, ServeOptions, Server
 from statemachines.topics import Topics
 from tests.support.polling import until
 
+RECORD_GROUP = "statemachines.topics.spread.record_group:RecordGroup"
+
 
 @contextmanager
-def brokers(directory, count=1, **options):
+def brokers(directory, count=1, record_groups=0, **options):
     """Run so many nodes; gives the addresses for clients. `options` are those of `ServeOptions`."""
     ports = reserve_ports(2 * count)
     nodes, fronts = ports[:count], ports[count:]
@@ -23,12 +28,12 @@ def brokers(directory, count=1, **options):
     loop = asyncio.new_event_loop()
     failed = []
 
-    async def announced(server):
+    async def has_all(server, method, wanted):
         if server.node is None:
             return False
-        answer = server.node.query(0, 1, encode_call(Topics.brokers))
+        answer = server.node.query(0, 1, encode_call(method))
         result = await answer if isinstance(answer, asyncio.Future) else answer  # a busy node answers later
-        return len(decode_result(Topics.brokers, result)) == count
+        return len(decode_result(method, result)) == wanted
 
     async def run():
         servers = []
@@ -48,7 +53,14 @@ def brokers(directory, count=1, **options):
                 )
                 servers.append(await stack.enter_async_context(Server(served)))
             for server in servers:
-                await until(partial(announced, server), timeout=None, interval=0.05)
+                await until(partial(has_all, server, Topics.brokers, count), timeout=None, interval=0.05)
+            if record_groups:
+                async with Operator() as operator:
+                    members = Members(operator, [f"127.0.0.1:{port}" for port in nodes])
+                    await attach_groups(
+                        members, "topics", RECORD_GROUP, record_groups, replicas=count, timeout=60
+                    )
+                await until(partial(has_all, servers[0], Topics.record_groups, record_groups), timeout=60)
             started.set()
             await stop.wait()
 

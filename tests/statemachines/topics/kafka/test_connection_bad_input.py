@@ -108,7 +108,7 @@ def test_topic_changes_wait_for_a_leader():
         if len(tries) < 3:
             raise CallFailed("create", Refusal("there is no leader"))
 
-    routing = SimpleNamespace(topic_list=0, node=SimpleNamespace(call=call), is_cut_off=False)
+    routing = Routing(SimpleNamespace(call=call, leader=lambda _: 1, is_local=False))
     asyncio.run(TopicList(routing).change(Topics.delete, "t"))
     assert tries == [("t",)] * 3
 

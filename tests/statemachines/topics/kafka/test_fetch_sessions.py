@@ -22,7 +22,7 @@ FETCH = 1
 class Node:
     """A leader that counts the partitions it reads."""
 
-    id, read = 1, 0
+    id, read, attached_groups, is_local = 1, 0, 0, True
 
     def __init__(self, partitions):
         self.topics = Topics()
@@ -50,7 +50,7 @@ class Node:
 
     async def write(self, partition, value):
         part = {"partition": partition, "records": batch(value)}
-        await self.records.produce({"topics": [{"name": "t", "partitions": [part]}]})
+        await self.records.producer_handler()({"topics": [{"name": "t", "partitions": [part]}]})
 
 
 class Consumer:
@@ -121,7 +121,7 @@ async def test_records_are_fetched_exactly_once_although_answers_are_lost(clock,
         errors.add(found if isinstance(found, int) else 0)
     for _ in range(2_000):
         await consumer.fetch()
-    assert consumer.offsets == {at: part.end for at, part in enumerate(node.topics._topics["t"].partitions)}
+    assert consumer.offsets == {at: part.end for at, part in node.topics._topics["t"].partitions.items()}
     assert Code.INVALID_FETCH_SESSION_EPOCH in errors
 
 

@@ -2,6 +2,7 @@
 stale."""
 
 import asyncio
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 from raftlog import CallFailed, decode_result, encode_call
@@ -20,6 +21,9 @@ from tests.support.logs import Log, sessionless
 
 class Replica:
     """A node of a cluster with one log; it applies nothing of others' before it must."""
+
+    is_local = True
+    unchecked = nullcontext
 
     def __init__(self, id, log):
         self.id, self._log, self._applier = id, log, Applier(Topics)

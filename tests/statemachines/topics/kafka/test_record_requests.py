@@ -56,7 +56,7 @@ class Leader(Node):
         return answer["topics"][0]["partitions"]
 
     async def produce(self, data):
-        (answer,) = await self.ask(self.records.produce, {"partition": 0, "records": data})
+        (answer,) = await self.ask(self.records.producer_handler(), {"partition": 0, "records": data})
         return answer.get("error", Code.NONE)
 
     async def fetch(self, offset, min_bytes, partition_bytes, max_bytes=1 << 30):
