@@ -9,6 +9,7 @@ The public API, by task:
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
   `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
   `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
+  Back up attached groups: `HasCheckpoints`, `CheckpointAt`.
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
@@ -57,9 +58,11 @@ from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
     BindsToSessions,
+    CheckpointAt,
     ComparedInParts,
     ExplainsCommands,
     FollowsVersion,
+    HasCheckpoints,
     HasQuota,
     KeepsFiles,
     KeepsTimes,
@@ -201,6 +204,7 @@ __all__ = [
     "CallForbidden",
     "CallUnknown",
     "CheckFailed",
+    "CheckpointAt",
     "Client",
     "ClientLimits",
     "Compacted",
@@ -217,6 +221,7 @@ __all__ = [
     "FrontEndNode",
     "FrontEndRoute",
     "GroupInfo",
+    "HasCheckpoints",
     "HasQuota",
     "HistoryChanged",
     "HttpRefused",

@@ -16,6 +16,8 @@ from raftlog.admin.values import (
     AddedMachine,
     ArchiveReport,
     ArchiveResponse,
+    BegunCheckpoint,
+    CheckpointProgress,
     ComparisonProgress,
     Invitation,
     Joining,
@@ -123,6 +125,24 @@ class Operator:
             Refused: the node has no such group or is not initialised, or no leader can confirm a linearizable index.
         """
         return await self.call(address, methods.SNAPSHOT, methods.Snapshot(group, covers, linearizable))
+
+    async def begin_checkpoint(self, address: str, group: GroupId) -> BegunCheckpoint:
+        """Make a state machine and its attached groups take snapshots that match each other.
+
+        Raises:
+            Unreachable: the node did not respond. Another checkpoint is harmless.
+            Refused: the node has no such group, or the group has no leader.
+        """
+        return await self.call(address, methods.BEGIN_CHECKPOINT, methods.BeginCheckpoint(group))
+
+    async def hold_checkpoint(self, address: str, group: GroupId, id: int) -> CheckpointProgress:
+        """Return a node's progress with its snapshot at a checkpoint, which the node then keeps for another minute.
+
+        Raises:
+            Unreachable: the node did not respond.
+            Refused: the node has no such group, or cannot take snapshots.
+        """
+        return await self.call(address, methods.HOLD_CHECKPOINT, methods.HoldCheckpoint(group, id))
 
     async def transfer(self, address: str, group: GroupId, target: NodeId | None = None) -> NewLeader:
         """Transfer a group's leadership to `target`, or to the best voter. Return once another node leads.

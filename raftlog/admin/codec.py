@@ -8,6 +8,8 @@ from raftlog.admin.values import (
     AddedMachine,
     ArchiveReport,
     ArchiveResponse,
+    BegunCheckpoint,
+    CheckpointProgress,
     ComparisonProgress,
     Invitation,
     LeaderAt,
@@ -45,6 +47,8 @@ class UnknownChange(ValueError):
 
 LOG_REQUEST = StructCodec(LogRequest, pb.ReadLogRequest)
 LOG_RESPONSE = StructCodec(LogResponse, pb.ReadLogReply)
+BEGUN_CHECKPOINT = StructCodec(BegunCheckpoint, pb.BeginCheckpointReply)
+CHECKPOINT_PROGRESS = StructCodec(CheckpointProgress, pb.HoldCheckpointReply)
 RUNNING_CLASS = StructCodec(RunningClass, pb.ReadClassReply)
 ARCHIVE_REPORT = StructCodec(ArchiveReport, pb.ReportArchiveRequest)
 ARCHIVE_RESPONSE = StructCodec(ArchiveResponse, pb.ReportArchiveReply)

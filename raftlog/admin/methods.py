@@ -157,6 +157,19 @@ class ReadSnapshot(NamedTuple):
     request: SnapshotRequest
 
 
+class BeginCheckpoint(NamedTuple):
+    """The group of a state machine that has attached groups."""
+
+    group: GroupId
+
+
+class HoldCheckpoint(NamedTuple):
+    """A group, and the id of a checkpoint."""
+
+    group: GroupId
+    id: int
+
+
 class ReadClass(NamedTuple):
     """The group whose class is read."""
 
@@ -288,6 +301,15 @@ READ_SNAPSHOT = AdminMethod(
     Codec(pb.ReadSnapshotRequest, _snapshot_request_message, _read_snapshot_request),
     _field(bytes, pb.ReadSnapshotReply, "content"),
     timeout=15.0,  # the node limits the bytes that it sends per second, so a piece may have to wait
+)
+BEGIN_CHECKPOINT = AdminMethod(
+    "BeginCheckpoint",
+    _by_name(BeginCheckpoint, pb.BeginCheckpointRequest),
+    _of(codec.BEGUN_CHECKPOINT),
+    timeout=6.0,
+)
+HOLD_CHECKPOINT = AdminMethod(
+    "HoldCheckpoint", _by_name(HoldCheckpoint, pb.HoldCheckpointRequest), _of(codec.CHECKPOINT_PROGRESS)
 )
 READ_LOG = AdminMethod("ReadLog", _of(codec.LOG_REQUEST), _of(codec.LOG_RESPONSE))
 READ_CLASS = AdminMethod(

@@ -20,7 +20,7 @@ _POLL_SECONDS = 0.1
 _RETRY_SECONDS = 0.5
 _PIECE_TRIES = 5
 _MAX_HEAD_BYTES = 8 << 20
-_WRITING_STALL_SECONDS = 3_600.0
+WRITING_STALL_SECONDS = 3_600.0
 """How long a snapshot may be in progress without growing: a worker process replays the log before it writes."""
 
 
@@ -90,7 +90,7 @@ async def take_snapshot(
             raise NoSnapshot(f"{address} could not take a snapshot of group {group}: {reply.trouble}")
         if (reply.writing, reply.written) != (previous.writing, previous.written):
             progress_at = loop.time()
-        timeout = max(stall_timeout, _WRITING_STALL_SECONDS) if reply.writing else stall_timeout
+        timeout = max(stall_timeout, WRITING_STALL_SECONDS) if reply.writing else stall_timeout
         if loop.time() - progress_at > timeout:
             why = f"; an earlier attempt failed: {reply.trouble}" if reply.trouble else ""
             done = "made no progress with a" if reply.writing else "begun no"

@@ -178,6 +178,25 @@ class SnapshotProgress(msgspec.Struct, frozen=True, kw_only=True):
         return self.newest is not None and self.newest.index >= self.covers
 
 
+class BegunCheckpoint(msgspec.Struct, frozen=True, kw_only=True):
+    """A checkpoint that a state machine has committed. The id is 0 if its class has no checkpoints."""
+
+    id: int = 0
+    attached: tuple[int, ...] = ()
+    """The numbers of the attached groups that take part."""
+
+
+class CheckpointProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's progress with the snapshot at a checkpoint. All fields are empty until the replica gets there."""
+
+    manifest: bytes = b""
+    """The encoded manifest of the finished snapshot."""
+    writing: bool = False
+    written: int = 0
+    lost: str = ""
+    """The reason why this node will never have the snapshot."""
+
+
 class StartProgress(msgspec.Struct, frozen=True):
     """A starting node's progress in its current stage."""
 

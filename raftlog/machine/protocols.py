@@ -10,7 +10,7 @@ process, with `raftlog.Worker` and `raftlog.ParentProcess`.
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Literal, Protocol, TypeAlias, runtime_checkable
+from typing import Any, ClassVar, Literal, NamedTuple, Protocol, TypeAlias, runtime_checkable
 
 from raftlog.core.ids import Micros
 from raftlog.machine.saving.shared_file import SharedFile
@@ -163,6 +163,27 @@ class HasQuota(Protocol):
 
     def report_quota_usage(self) -> QuotaUsage | None:
         """Return the usage at once, or None without a quota. A command may be running in another thread."""
+        ...
+
+
+class CheckpointAt(NamedTuple):
+    """A checkpoint's id, and the index of the entry after which one group's state belongs to that checkpoint."""
+
+    id: int = 0
+    entry: int = 0
+
+
+@runtime_checkable
+class HasCheckpoints(Protocol):
+    """A home or an attached group whose state matches the other groups' states only after certain entries.
+
+    Every replica takes a snapshot after such an entry, and backups copy these snapshots. To begin a checkpoint, a node
+    calls the home's command `begin_checkpoint`. That command returns an id above all earlier ids, and the numbers of
+    the attached groups that will reach the checkpoint too.
+    """
+
+    def last_checkpoint(self) -> CheckpointAt:
+        """Return the last checkpoint at once, or zeros. A command may be running in another thread."""
         ...
 
 

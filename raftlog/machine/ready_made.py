@@ -86,7 +86,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
         """,
         (0, 3): "end_joining link_inputs phase",
         (0, 4): """
-            add_written_partitions announce_leader awaited_instructions confirm_instructions
+            add_written_partitions announce_leader awaited_instructions begin_checkpoint confirm_instructions
             has_restoring_offsets next_instructions record_groups
         """,
     },

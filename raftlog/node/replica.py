@@ -594,6 +594,8 @@ class Replica:
                 self._state_recorder.before_applying(now)
             if entries := self.apply_queue.step(deadline, self.proposals.commands_of):
                 self._record(entries, now)
+                if self.applier.is_at_checkpoint:
+                    self._capture_checkpoint(now)
                 for applied in entries:
                     self._entry_applied(applied, now)
                 has_applied = True
@@ -682,6 +684,10 @@ class Replica:
     @property
     def _is_trusted(self) -> bool:
         return not (self.raft.state.fence.reason or self.raft.state.fence.wants_state)
+
+    def _capture_checkpoint(self, now: Micros) -> None:
+        if self._is_trusted and not self.replay.has_fault and self.apply_queue.can_capture:
+            self.snapshot_schedule.capture_checkpoint(now)
 
     def _take_snapshot(self, now: Micros) -> None:
         trusted = self._is_trusted and not self.replay.has_fault

@@ -2299,6 +2299,107 @@ class ReadSnapshotReply(_message.Message):
 Global___ReadSnapshotReply: _TypeAlias = ReadSnapshotReply  # noqa: Y015
 
 @_typing.final
+class BeginCheckpointRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BeginCheckpointRequest: _TypeAlias = BeginCheckpointRequest  # noqa: Y015
+
+@_typing.final
+class BeginCheckpointReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ATTACHED_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    """0: the state machine has no checkpoints"""
+    @_builtins.property
+    def attached(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the numbers of the attached groups that take part"""
+
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        attached: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attached", b"attached", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BeginCheckpointReply: _TypeAlias = BeginCheckpointReply  # noqa: Y015
+
+@_typing.final
+class HoldCheckpointRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    id: _builtins.int
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HoldCheckpointRequest: _TypeAlias = HoldCheckpointRequest  # noqa: Y015
+
+@_typing.final
+class HoldCheckpointReply(_message.Message):
+    """All fields are empty until the replica reaches the checkpoint."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MANIFEST_FIELD_NUMBER: _builtins.int
+    WRITING_FIELD_NUMBER: _builtins.int
+    WRITTEN_FIELD_NUMBER: _builtins.int
+    LOST_FIELD_NUMBER: _builtins.int
+    manifest: _builtins.bytes
+    """the manifest of the finished snapshot"""
+    writing: _builtins.bool
+    """the snapshot is being written, or is next"""
+    written: _builtins.int
+    """the bytes written so far"""
+    lost: _builtins.str
+    """why this node will never have the snapshot"""
+    def __init__(
+        self,
+        *,
+        manifest: _builtins.bytes = ...,
+        writing: _builtins.bool = ...,
+        written: _builtins.int = ...,
+        lost: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["lost", b"lost", "manifest", b"manifest", "writing", b"writing", "written", b"written"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HoldCheckpointReply: _TypeAlias = HoldCheckpointReply  # noqa: Y015
+
+@_typing.final
 class TransferRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -22,6 +22,8 @@ from raftlog.admin.values import (
     AddedMachine,
     ArchiveReport,
     ArchiveResponse,
+    BegunCheckpoint,
+    CheckpointProgress,
     ComparisonProgress,
     DividedParent,
     Invitation,
@@ -35,6 +37,7 @@ from raftlog.admin.values import (
     SnapshotProgress,
     SplitStatus,
 )
+from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.membership_change import AddLearner, Change, Describe, Remove, Replace
@@ -42,12 +45,13 @@ from raftlog.core.placement import PlacementChange
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
 from raftlog.machine.applying.fingerprint import fingerprint
-from raftlog.machine.calls import CallError
+from raftlog.machine.calls import CallError, decode_result, encode_call, version_of
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import why_not_shardable
+from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
@@ -59,6 +63,7 @@ from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.server.split_dry_run import dry_run_parent
 from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
+from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.bulk import MAX_PIECE, PieceWanted, SnapshotRequest
 from raftlog.util.event_loop import future_of_callback
@@ -341,23 +346,11 @@ class OperatorService:
         if covers > max(node.status(group).last, 1):  # what is in the log is applied soon, as after a start
             reason = f"group {group} is applied up to {node.applied(group)} here, not yet to {covers}"
             raise CallRefused(Code.FAILED_PRECONDITION, reason)
-        if (replay := node.replica(group).replay).has_fault:
-            raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {replay.warning}")
-        if replay.mismatch is not None:
-            raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
+        _check_replay(node, group)
         progress = node.snapshot_soon(group, covers)
         newest = node.newest_snapshot(group)
-        # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
-        writing_since = node.replica(group).raft.state.disk.writing_since
-        if (
-            progress.writing
-            and writing_since is not None
-            and node.clock.monotonic() - writing_since >= _HUNG_DISK_TIMEOUT
-        ):
-            reason = (
-                f"its disk has not completed a write for {_HUNG_DISK_TIMEOUT / 1e6:g} s: use another node"
-            )
-            raise CallRefused(Code.UNAVAILABLE, reason)
+        if progress.writing:
+            _check_disk(node, group)
         return SnapshotProgress(
             covers=covers,
             newest=None if newest is None else taken_snapshot(newest),
@@ -366,6 +359,44 @@ class OperatorService:
             failures=progress.failures,
             trouble=progress.trouble,
         )
+
+    async def begin_checkpoint(self, group: GroupId) -> BegunCheckpoint:
+        """Run the command that begins a checkpoint of a home and its attached groups: see `HasCheckpoints`."""
+        node = self._node(group)
+        replica = node.replica(group)
+        method = getattr(type(replica.applier.machine), "begin_checkpoint", None)
+        if method is None or replica.applier.last_checkpoint is None:
+            return BegunCheckpoint()
+        # Nodes of earlier releases lack the command.
+        if reason := node.replica(META_GROUP).membership.versions.why_no_attached_groups():
+            raise CallRefused(Code.FAILED_PRECONDITION, reason)
+        command = Command(0, 0, 0, MACHINE, version_of(method), encode_call(method))
+        replica.context.schedule_run()
+        results: Sequence[Result] = await future_of_callback(partial(replica.proposals.submit, (command,)))
+        with _translate_machine_errors():
+            id, attached = decode_result(method, results[0])
+        return BegunCheckpoint(id=id, attached=tuple(attached))
+
+    def hold_checkpoint(self, group: GroupId, id: int) -> CheckpointProgress:
+        """Return the progress of the snapshot at a checkpoint, and keep that snapshot for another `HOLD_TIME`."""
+        node = self._node(group)
+        replica = node.replica(group)
+        schedule, last = replica.snapshot_schedule, replica.applier.last_checkpoint
+        if last is None or not id:
+            raise CallRefused(Code.INVALID_ARGUMENT, f"group {group} has no checkpoint {id}")
+        if node.is_fenced_or_gone(group):
+            return CheckpointProgress(lost="its state is being replaced")
+        if (manifest := schedule.hold_checkpoint(id)) is not None:
+            return CheckpointProgress(manifest=encode_manifest(manifest))
+        _check_replay(node, group)
+        if replica.apply_queue.stopped:
+            raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
+        if schedule.is_writing_checkpoint(id):
+            _check_disk(node, group)
+            return CheckpointProgress(writing=True, written=schedule.progress.written)
+        if last.id < id or replica.applied < last.entry:
+            return CheckpointProgress()
+        return CheckpointProgress(lost=schedule.progress.trouble or "later snapshots have replaced it")
 
     async def read_snapshot(self, group: GroupId, request: SnapshotRequest) -> bytes:
         """Return the manifest of the group's newest snapshot, or a byte range of one of a snapshot's files."""
@@ -453,6 +484,23 @@ def _check_member(member: Member) -> None:
                 Code.INVALID_ARGUMENT,
                 f"node {member.id:016x} needs a {field_name} of 1 to {_MAX_NAME_LENGTH} characters",
             )
+
+
+def _check_replay(node: Node, group: GroupId) -> None:
+    """Raise `CallRefused` if a difference in its replay keeps a replica from taking snapshots."""
+    if (replay := node.replica(group).replay).has_fault:
+        raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {replay.warning}")
+    if replay.mismatch is not None:
+        raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
+
+
+def _check_disk(node: Node, group: GroupId) -> None:
+    """Raise `CallRefused` if the disk hangs."""
+    # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
+    writing_since = node.replica(group).raft.state.disk.writing_since
+    if writing_since is not None and node.clock.monotonic() - writing_since >= _HUNG_DISK_TIMEOUT:
+        reason = f"its disk has not completed a write for {_HUNG_DISK_TIMEOUT / 1e6:g} s: use another node"
+        raise CallRefused(Code.UNAVAILABLE, reason)
 
 
 async def _catch_up(node: Node, group: GroupId) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog import Context, Machine, SharedFile, command, query
+from raftlog import CheckpointAt, Context, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch
@@ -478,6 +478,9 @@ class Topics(Machine):
             raise TopicsError(
                 Code.INVALID_REQUEST, "record groups are numbered from 1, and need version 3 of Topics"
             )
+        if log not in self._outboxes.by_log and self._outboxes.checkpoint.entry == context.index > 0:
+            # The snapshot after this entry must name only record groups that take part in the checkpoint.
+            raise TopicsError(Code.COORDINATOR_LOAD_IN_PROGRESS, "a backup is beginning: try again")
         outbox = self._outboxes.announce(log, leader, context.log_time)
         if not outbox.is_restoring:
             return
@@ -503,6 +506,13 @@ class Topics(Machine):
         for place in places:
             transaction.check_added(*place)
         self.add_to_transaction(context, claim, places, None)
+
+    @command
+    def begin_checkpoint(self, context: Context) -> tuple[int, list[int]]:
+        """Have all groups take matching snapshots for a backup (`HasCheckpoints`). Only nodes should call this."""
+        if self._outboxes.checkpoint.entry != context.index:  # an entry has only one snapshot
+            self._outboxes.begin_checkpoint(CheckpointAt(self._ids.generate(context), context.index))
+        return self._outboxes.checkpoint.id, sorted(self._outboxes.by_log)
 
     @query
     def record_groups(self) -> dict[int, RecordGroupView]:
@@ -717,6 +727,9 @@ class Topics(Machine):
         ]
 
     # -- snapshots
+
+    def last_checkpoint(self) -> CheckpointAt:
+        return self._outboxes.checkpoint
 
     def capture(self) -> snapshot.View:
         brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())

@@ -15,6 +15,14 @@ import msgspec
 
 from raftlog import __version__
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
+from raftlog.admin.backup.checkpoints import (
+    CheckpointLate,
+    CheckpointLost,
+    Checkpoints,
+    CheckpointSource,
+    attached_groups,
+    uncut_warnings,
+)
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.splits import has_lost_keys, required_entry
 from raftlog.admin.backup.writer import BackupWriter
@@ -27,9 +35,10 @@ from raftlog.admin.snapshots import (
     fetch_parts,
     read_head,
     take_snapshot,
+    verify_manifest,
 )
 from raftlog.admin.status import NodeStatuses, StatusSource, cluster_statuses
-from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.group_list import NO_GROUPS, GroupList, shard_name
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Index
 from raftlog.storage.snapshots import Manifest
 from raftlog.util.clock import Clock
@@ -39,14 +48,14 @@ _RETRY_SECONDS = 0.5
 _MAX_BROKEN_TRANSFERS = 10
 """How many downloads of a group may fail after starting, before the backup is abandoned."""
 _MAX_ATTEMPTS = 10
-"""How often a backup starts over while state machines are being added, removed or split."""
+"""How often a backup starts over while state machines are being added, removed or split, or checkpoints are lost."""
 
 
 class CannotBackUp(Exception):
     """The backup failed and left no file. The message gives the reason for each node."""
 
 
-class BackupSource(StatusSource, SnapshotReader, Protocol):
+class BackupSource(StatusSource, SnapshotReader, CheckpointSource, Protocol):
     """A client that can read the status and snapshots of nodes: an `Operator`, or its stand-in in simulations."""
 
 
@@ -97,8 +106,15 @@ class BackupOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds without progress after which the backup gives up."""
 
 
-class _MachinesChanged(Exception):
-    """The state machines listed in group 0's snapshot are no longer the cluster's, so the backup must start over."""
+class _StartOver(Exception):
+    """The groups that are copied so far do not fit the remaining groups. The message says why."""
+
+
+class _MachinesChanged(_StartOver):
+    """The state machines listed in group 0's snapshot are no longer the cluster's."""
+
+    def __init__(self) -> None:
+        super().__init__("state machines were added or removed")
 
 
 async def back_up(
@@ -122,6 +138,8 @@ async def back_up(
     sealed still has every write from before the backup. `on_note` receives the reason when the backup begins to wait
     for a placed group.
 
+    A state machine and its attached groups are copied at one checkpoint. With `latest`, `on_note` gets a warning.
+
     Raises:
         CannotBackUp: no node can provide some group's state.
         CannotWrite: the file cannot be written.
@@ -132,18 +150,23 @@ async def back_up(
     with BackupWriter(file, header, replace=options.replace, failpoints=failpoints) as writer:
         copy = partial(_GroupCopy, operator, cluster, writer, options, on_progress, on_note)
         for attempt in range(_MAX_ATTEMPTS):
+            checkpoints = Checkpoints(operator)
+            keeping = asyncio.create_task(checkpoints.keep(cluster.addresses_of))
             try:
-                first = await copy(META_GROUP).run(renew=attempt > 0)
-                further = [await copy(group).run() for group in writer.header.groups[1:]]
-            except _MachinesChanged:
+                first = await copy(checkpoints, META_GROUP).run(renew=attempt > 0)
+                further = [await copy(checkpoints, group).run() for group in writer.header.groups[1:]]
+            except _StartOver as error:
+                reason = str(error)
                 await asyncio.sleep(_RETRY_SECONDS)
                 await cluster.refresh()
             else:
                 writer.commit()
+                for warning in uncut_warnings(cluster.listed) if options.latest else ():
+                    on_note(warning)
                 return Backup(writer.header, (first, *further), writer.size)
-    raise CannotBackUp(
-        f"state machines were added or removed during each of {_MAX_ATTEMPTS} attempts: try again"
-    )
+            finally:
+                keeping.cancel()
+    raise CannotBackUp(f"{reason} during each of {_MAX_ATTEMPTS} attempts: try again")
 
 
 async def _find_cluster(operator: BackupSource, addresses: Sequence[str]) -> dict[str, StatusReply]:
@@ -213,6 +236,23 @@ class _Cluster:
         status = max(self.members.values(), key=_meta_group_applied)
         return {group.group for group in status.machines or status.groups}
 
+    def addresses_of(self, group: GroupId) -> list[str]:
+        """Return the addresses of the members that have a replica of a group."""
+        return [
+            address
+            for address, status in self.members.items()
+            if any(each.group == group for each in status.groups)
+        ]
+
+    def attached_to(self, home: GroupId) -> dict[int, GroupId]:
+        """Return a home's attached groups by number, according to the latest status or to the copied list."""
+        machines = max(self.members.values(), key=_meta_group_applied).machines
+        name = next((machine.name for machine in machines if machine.group == home), "")
+        reported = {
+            each.shard: GroupId(each.group) for each in machines if each.name == shard_name(name, each.shard)
+        }
+        return reported | attached_groups(self.listed, home)
+
     def placed(self, group: GroupId) -> ListedMachine | None:
         """Return the current nodes of a placed group, or None if the group is on all nodes."""
         machines = max(self.members.values(), key=_meta_group_applied).machines
@@ -249,8 +289,10 @@ class _GroupCopy:
         options: BackupOptions,
         on_progress: Callable[[BackupProgress], None],
         on_note: Callable[[str], None],
+        checkpoints: Checkpoints,
         group: GroupId,
     ) -> None:
+        self._checkpoints = checkpoints
         self._operator = operator
         self._cluster = cluster
         self._group = group
@@ -267,16 +309,19 @@ class _GroupCopy:
         """The last error of each node, by address."""
 
     async def run(self, *, renew: bool = False) -> BackedUpGroup:
-        """Copy the group. `renew` forces a new snapshot. Raises CannotBackUp, CannotWrite or _MachinesChanged."""
+        """Copy the group. `renew` forces a new snapshot. Raises CannotBackUp, CannotWrite or _StartOver."""
         self._takes_snapshot |= renew
         start = self._writer.position()
         is_announced = False
         while True:
-            denied = False
+            denied, lost = False, 0
             self._takes_snapshot |= self._lacks_snapshot()  # the only snapshot may leave with its replica
-            for address, status, replica in self._candidates():
+            for address, status, replica in (candidates := self._candidates()):
                 try:
                     return await self._copy_from(address, status, replica)
+                except (CheckpointLate, CheckpointLost) as error:
+                    self._errors[address] = error
+                    lost += isinstance(error, CheckpointLost)
                 except (Unreachable, Refused, NoSnapshot, BadResponse) as error:
                     self._errors[address] = error
                     self._broken_transfers += isinstance(error, NoSnapshot | BadResponse)
@@ -288,6 +333,8 @@ class _GroupCopy:
             if self._cluster.has_removed(self._group):
                 raise _MachinesChanged
             stalled = self._loop.time() - self._progress_at > self._options.stall_timeout
+            if lost and (stalled or lost == len(candidates)):
+                raise _StartOver(f"a checkpoint was lost (group {self._group}: {self._reasons()})")
             if stalled or denied or self._broken_transfers > _MAX_BROKEN_TRANSFERS:
                 raise self._failure()
             if not is_announced and self._cluster.placed(self._group) is not None:
@@ -360,6 +407,32 @@ class _GroupCopy:
         return sorted(replicas, key=rank)
 
     async def _copy_from(self, address: str, status: StatusReply, replica: GroupStatus) -> BackedUpGroup:
+        if not self._options.latest and (attached := self._cluster.attached_to(self._group)):
+            await self._checkpoints.begin(address, self._group, attached)
+        if self._group in self._checkpoints.wanted:
+            encoded = await self._checkpoints.wait_for_manifest(
+                address, self._group, lambda done: self._report(status.name, fetching=False, done=done)
+            )
+            manifest = verify_manifest(encoded, address, self._cluster.id, self._group, 0)
+        else:
+            manifest = await self._newest_manifest(address, status, replica)
+        try:
+            await self._copy_parts(address, status.name, manifest)
+        except (Unreachable, Refused):
+            self._broken_transfers += 1
+            raise
+        self._checkpoints.wanted.pop(self._group, None)
+        return BackedUpGroup(
+            group=self._group,
+            last=manifest.meta.last,
+            size=manifest.size,
+            node=status.name,
+            address=address,
+            name=self._cluster.listed.name_of(self._group),
+        )
+
+    async def _newest_manifest(self, address: str, status: StatusReply, replica: GroupStatus) -> Manifest:
+        """Return a node's newest snapshot, which the node first takes if the options require that."""
         min_index: Index = 0
         if self._cluster.placed(self._group) is not None:
             # Since this status, the replica may have been deleted and created again.
@@ -376,20 +449,7 @@ class _GroupCopy:
                 on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
             )
             min_index = max(min_index, snapshot.index)
-        manifest = await fetch_manifest(self._operator, address, self._cluster.id, self._group, min_index)
-        try:
-            await self._copy_parts(address, status.name, manifest)
-        except (Unreachable, Refused):
-            self._broken_transfers += 1
-            raise
-        return BackedUpGroup(
-            group=self._group,
-            last=manifest.meta.last,
-            size=manifest.size,
-            node=status.name,
-            address=address,
-            name=self._cluster.listed.name_of(self._group),
-        )
+        return await fetch_manifest(self._operator, address, self._cluster.id, self._group, min_index)
 
     async def _copy_parts(self, address: str, node: str, manifest: Manifest) -> None:
         def report(done: int) -> None:
@@ -400,6 +460,10 @@ class _GroupCopy:
             if self._group == META_GROUP:
                 self._begin_file(manifest, head.groups or NO_GROUPS)
             elif has_lost_keys(self._cluster.listed, self._group, head.seal):
+                raise _MachinesChanged
+            if not (
+                self._options.latest or self._checkpoints.add_attached(self._group, self._cluster.listed)
+            ):
                 raise _MachinesChanged
             self._writer.add_manifest(manifest)
             numbers = count(1)

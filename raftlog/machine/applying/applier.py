@@ -52,7 +52,7 @@ from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
 from raftlog.machine.outbox import Outbox
-from raftlog.machine.protocols import KeepsFiles, KeepsTimes, SharesFiles
+from raftlog.machine.protocols import CheckpointAt, KeepsFiles, KeepsTimes, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, unsaved_attributes
@@ -248,6 +248,18 @@ class Applier:
         """The size of the shared files that the state machine has dropped and that snapshots may still hold."""
         shared = self._runner.shared
         return 0 if shared is None else shared.dropped_bytes
+
+    @property
+    def last_checkpoint(self) -> CheckpointAt | None:
+        """The last checkpoint of a state machine that `HasCheckpoints`. Safe to read while a command runs."""
+        machine = self._runner.checkpoints
+        return None if machine is None else machine.last_checkpoint()
+
+    @property
+    def is_at_checkpoint(self) -> bool:
+        """Whether a backup needs the state after the last applied entry."""
+        machine = self._runner.checkpoints
+        return machine is not None and machine.last_checkpoint().entry == self.applied.index
 
     @property
     def sessions(self) -> Sessions:

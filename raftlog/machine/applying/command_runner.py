@@ -24,7 +24,14 @@ from raftlog.machine.groups import Groups
 from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
 from raftlog.machine.outbox import Outbox
-from raftlog.machine.protocols import BindsToSessions, ExplainsCommands, LogClock, ReadsLogClock, SharesFiles
+from raftlog.machine.protocols import (
+    BindsToSessions,
+    ExplainsCommands,
+    HasCheckpoints,
+    LogClock,
+    ReadsLogClock,
+    SharesFiles,
+)
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
 from raftlog.machine.sessions import NOT_RUN, Session, Sessions
@@ -147,6 +154,7 @@ class CommandRunner:
         """Switch to another instance of the user's state machine, keeping the built-in tables."""
         self.machine = machine
         self.shared = machine if isinstance(machine, SharesFiles) else None
+        self.checkpoints = machine if isinstance(machine, HasCheckpoints) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None
         if isinstance(machine, ReadsLogClock):
             machine.attach_log_clock(self.log_clock)

@@ -428,8 +428,8 @@ class ApplyQueue:
     ) -> None:
         """Apply entries on the state machine's thread until the deadline.
 
-        Stop early after an entry that may have diverged from other replicas, or that has no commands. The event
-        loop must see the exact state after such an entry.
+        Stop early after an entry that may have diverged from other replicas, has no commands, or has a checkpoint.
+        The event loop must see the exact state after such an entry.
         """
         applier = self.applier
         try:
@@ -461,6 +461,7 @@ class ApplyQueue:
                 if (
                     entry.kind is not EntryKind.COMMANDS
                     or applier.may_have_diverged
+                    or applier.is_at_checkpoint
                     or self._clock.monotonic() >= deadline
                 ):
                     return

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import msgspec
 
@@ -20,7 +20,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
-from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.protocols import CheckpointAt, KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
@@ -40,7 +40,7 @@ from raftlog.node.snapshots.builders import (
 )
 from raftlog.node.snapshots.retention import Retention, SinceSnapshot
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
-from raftlog.storage.snapshots import Manifest
+from raftlog.storage.snapshots import MAX_HELD, Manifest
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error
@@ -94,11 +94,20 @@ class SnapshotAttempts(msgspec.Struct, frozen=True):
     """Snapshots taken since the node started."""
 
 
+class _CapturedCheckpoint(NamedTuple):
+    """The state at a checkpoint, which waits to be written."""
+
+    entry: Index
+    dropped_bytes: int
+    maker: SnapshotMaker
+
+
 class SnapshotSchedule:
     """Takes the snapshots of one group, one at a time.
 
     Invariants: a snapshot is reported to the core only once it is durable, and the log is compacted only after
-    that; a snapshot that becomes due during another is taken afterwards.
+    that; a snapshot that becomes due during another is taken afterwards; captured checkpoints are written before any
+    later state.
     """
 
     def __init__(
@@ -155,6 +164,10 @@ class SnapshotSchedule:
         """The state machine's total bytes of deleted files, as of each of the last snapshots."""
         self.problem: str | None = None
         """A warning for operators about the last attempt, if that attempt needs attention."""
+        self._captured = deque[_CapturedCheckpoint](maxlen=MAX_HELD)
+        self._checkpoints = deque[CheckpointAt](maxlen=MAX_HELD)
+        """The last checkpoints, which may belong to concurrent backups."""
+        self._writing_checkpoint: Index = 0
         self._has_warned = False
         """Whether the log says that a restore changes the state."""
         self._reported_unsaved: set[str] = set()
@@ -213,11 +226,42 @@ class SnapshotSchedule:
         """Take a snapshot as soon as possible, unless nothing was applied since the last snapshot."""
         self._requested = True
 
+    def capture_checkpoint(self, now: Micros) -> None:
+        """Capture the state, which is at a checkpoint, and write it after the snapshot in progress."""
+        applier, checkpoint = self._applier, self._applier.last_checkpoint
+        assert checkpoint is not None, "the state machine has no checkpoints"
+        self._checkpoints.append(checkpoint)
+        meta = SnapshotMeta(
+            applier.applied, self._raft.state.membership_at(checkpoint.entry), applier.log_time
+        )
+        if maker := self._choose_maker(applier, StatePoint(meta, applier.digest, None), now):
+            self._captured.append(_CapturedCheckpoint(checkpoint.entry, applier.dropped_bytes, maker))
+            self._context.schedule_full_run()
+
+    def hold_checkpoint(self, id: int) -> Manifest | None:
+        """Return the snapshot at a checkpoint if there is one, and keep that snapshot for another `HOLD_TIME`."""
+        snapshots, entry = self._context.wal.snapshots, self._entry_of(id)
+        for manifest in snapshots.all(self._group):
+            if manifest.meta.last.index == entry:
+                snapshots.record_sent(manifest, self._context.clock.monotonic())
+                return manifest
+        return None
+
+    def is_writing_checkpoint(self, id: int) -> bool:
+        """Return whether the state at a checkpoint is captured, and its snapshot is not finished."""
+        return self._entry_of(id) in (self._writing_checkpoint, *(each.entry for each in self._captured))
+
+    def _entry_of(self, id: int) -> Index | None:
+        # After a restart, only the state machine remembers a checkpoint.
+        known = (*self._checkpoints, self._applier.last_checkpoint)
+        return next((each.entry for each in known if each is not None and each.id == id), None)
+
     def abort(self) -> None:
         """Abort the snapshot in progress, because the state is being replaced.
 
         The new state waits for the snapshot to end, which could otherwise take many seconds on a slow host.
         """
+        self._captured.clear()
         self._aborted = not self._idle.is_set()
         self._overtaken.set()
 
@@ -245,6 +289,8 @@ class SnapshotSchedule:
         """Return whether a snapshot is due. Also abort a running replay that has fallen too far behind."""
         if self._busy and self._since.overdue(self._retention, _OVERTAKEN_FACTOR):
             self._overtaken.set()
+        if self._captured and not self._busy:
+            return True
         if self._busy or now < self._not_before:
             return False
         if self._has_leftovers or (self._requested and self._beyond_newest):
@@ -299,6 +345,8 @@ class SnapshotSchedule:
         Return a coroutine that writes the snapshot while applying continues, or None if the state cannot be
         captured.
         """
+        if self._captured:
+            return self._begin_checkpoint(self._captured.popleft(), now)
         wal, index = self._context.wal, applier.applied.index
         self._dropped.append(applier.dropped_bytes)
         snapshots = wal.snapshots.all(self._group)
@@ -314,6 +362,17 @@ class SnapshotSchedule:
             self._idle.clear()
             self._since = SinceSnapshot(index, now)
         return None if maker is None else self._make(maker)
+
+    def _begin_checkpoint(
+        self, captured: _CapturedCheckpoint, now: Micros
+    ) -> Coroutine[object, object, object] | None:
+        if captured.entry <= self._raft.state.snapshot.index:  # the entry was applied again
+            return None
+        self._dropped.append(captured.dropped_bytes)
+        self._busy, self._writing_checkpoint, self._written = True, captured.entry, 0
+        self._idle.clear()
+        self._since = SinceSnapshot(captured.entry, now)
+        return self._make(captured.maker)
 
     def _choose_maker(self, applier: Applier, point: StatePoint, now: Micros) -> SnapshotMaker | None:
         """Choose between capture and replay for the snapshot at `point`. Return None if neither is possible."""
@@ -406,6 +465,8 @@ class SnapshotSchedule:
                 snapshots = self._context.wal.snapshots
                 await (snapshots.quarantine if self._raft.state.fence.reason else snapshots.drop)(manifest)
                 return
+            if self._writing_checkpoint:
+                self._context.wal.snapshots.record_sent(manifest, self._context.clock.monotonic())
             self._count += 1
             self._failures_in_a_row, self.problem = 0, None
             self._written = manifest.size
@@ -421,6 +482,7 @@ class SnapshotSchedule:
             self._report_failure(f"cannot delete old snapshots: {problem}", self._context.clock.monotonic())
         finally:
             self._busy = self._aborted = self._has_begun = False
+            self._writing_checkpoint = 0
             self._idle.set()
             self._context.schedule_full_run()
 

@@ -7,11 +7,12 @@
 """
 
 from raftlog.storage.snapshots.manifest import Manifest, SnapshotId, SnapshotPart
-from raftlog.storage.snapshots.store import HOLD_TIME, PART_SIZE, SnapshotDamaged, Snapshots
+from raftlog.storage.snapshots.store import HOLD_TIME, MAX_HELD, PART_SIZE, SnapshotDamaged, Snapshots
 from raftlog.storage.snapshots.writer import SnapshotReceiver, SnapshotWriter
 
 __all__ = [
     "HOLD_TIME",
+    "MAX_HELD",
     "PART_SIZE",
     "Manifest",
     "SnapshotDamaged",

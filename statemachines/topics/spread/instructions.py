@@ -8,6 +8,8 @@ from typing import NewType, TypeAlias
 
 import msgspec
 
+from raftlog import CheckpointAt
+
 Log = NewType("Log", int)
 """The number of a replicated log: 0 for the home, and from 1 on for record groups. Each log has its own leader."""
 HOME = Log(0)
@@ -61,7 +63,17 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, tag="reset"):
     kept: list[int]
 
 
-Instruction: TypeAlias = Define | Delete | Admit | Marker | Reset
+class Checkpoint(msgspec.Struct, frozen=True, array_like=True, tag="checkpoint"):
+    """Apply no further instruction in this entry, whose snapshot a backup copies.
+
+    That state is later than the home's state at the checkpoint, so it has every record that the home has committed or
+    counted in an offset. It has no instruction that the home's state lacks.
+    """
+
+    id: int
+
+
+Instruction: TypeAlias = Define | Delete | Admit | Marker | Reset | Checkpoint
 
 
 class Issued(msgspec.Struct, frozen=True, array_like=True):
@@ -96,3 +108,4 @@ class Inbox(msgspec.Struct, array_like=True, tag="records"):
     """The partitions of each producer's open transaction, by producer id."""
     numbers: dict[str, list[int]] = {}
     """The partitions of each topic that the record group has."""
+    checkpoint: CheckpointAt = CheckpointAt()

@@ -9,9 +9,11 @@ from operator import attrgetter
 
 import msgspec
 
+from raftlog import CheckpointAt
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.spread.instructions import (
     Admit,
+    Checkpoint,
     Define,
     Delete,
     Delivery,
@@ -102,6 +104,7 @@ class SavedOutboxes(msgspec.Struct, array_like=True, tag="home"):
     by_log: dict[int, Outbox]
     logs: dict[str, list[int]]
     """The `Topic.logs` of each spread topic."""
+    checkpoint: CheckpointAt = CheckpointAt()
 
 
 class Outboxes:
@@ -110,14 +113,15 @@ class Outboxes:
     def __init__(self, topics: Mapping[str, Topic], saved: SavedOutboxes | None = None) -> None:
         self._topics = topics
         self.by_log = saved.by_log if saved else {}
+        self.checkpoint = saved.checkpoint if saved else CheckpointAt()
         for name, logs in saved.logs.items() if saved else ():
             topics[name].logs = logs
 
     def saved(self) -> SavedOutboxes | None:
-        if not self.by_log:
+        if not self.by_log and not self.checkpoint.id:
             return None
         logs = {name: topic.logs for name, topic in self._topics.items() if topic.logs}
-        return SavedOutboxes(self.by_log, logs)
+        return SavedOutboxes(self.by_log, logs, self.checkpoint)
 
     def awaited(self, subject: str) -> dict[int, int]:
         """Return the number of the subject's last unconfirmed instruction in each record group that has one."""
@@ -185,6 +189,11 @@ class Outboxes:
         if leader.term >= outbox.leader.term:
             outbox.leader = leader
         return outbox
+
+    def begin_checkpoint(self, checkpoint: CheckpointAt) -> None:
+        self.checkpoint = checkpoint
+        for outbox in self.by_log.values():
+            outbox.issue(Checkpoint(checkpoint.id))
 
     def begin_history(self, log_time: int, known_after: int) -> None:
         """Send the whole catalog again after a restore, and forget the leaders, whose terms may be lower now."""

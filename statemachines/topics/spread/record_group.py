@@ -5,7 +5,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
-from raftlog import Context, Machine, SharedFile, command, query
+from raftlog import CheckpointAt, Context, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch, encode_marker
@@ -14,6 +14,7 @@ from statemachines.topics.messages import Part, ProducerView, Read
 from statemachines.topics.partition import Partition
 from statemachines.topics.spread.instructions import (
     Admit,
+    Checkpoint,
     Define,
     Delete,
     Delivery,
@@ -63,6 +64,8 @@ class RecordGroup(Machine):
         """Apply those instructions of the home that are due. Only nodes should call this."""
         previous = delivery.previous
         for issued in delivery.instructions:
+            if self._inbox.checkpoint.id and self._inbox.checkpoint.entry == context.index:
+                break  # the courier delivers the rest again
             if previous == self._inbox.applied:
                 self._inbox.applied = issued.number
                 self._apply_instruction(context, issued.instruction)
@@ -179,6 +182,9 @@ class RecordGroup(Machine):
 
     # -- snapshots
 
+    def last_checkpoint(self) -> CheckpointAt:
+        return self._inbox.checkpoint
+
     def capture(self) -> snapshot.View:
         head = snapshot.Head([], [], {}, deleted=self._deleted, spread=self._inbox)
         return snapshot.capture(head, self._topics)
@@ -231,6 +237,8 @@ class RecordGroup(Machine):
                 self._admit(instruction)
             case Marker():
                 self._mark(context, instruction)
+            case Checkpoint(id):
+                self._inbox.checkpoint = CheckpointAt(id, context.index)
             case Reset(kept):
                 self._reset(context, set(kept))
 

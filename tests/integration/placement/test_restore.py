@@ -59,11 +59,11 @@ def backup(tmp_path_factory):
     return file
 
 
-async def restored(file, nodes, *, in_shares=False, seed=1):
+async def restored(file, nodes, *, in_shares=False, seed=1, machine=Tally):
     """Return a cluster with restored disks and a spare host, before its initialisation."""
     contents = check_backup(file)
     world = SimulatedCluster(
-        seed, machine=Tally, weather=NetworkConditions(), cluster=contents.header.cluster + 1
+        seed, machine=machine, weather=NetworkConditions(), cluster=contents.header.cluster + 1
     )
     world.hosts = [Host(world, 10 * world.cluster + number) for number in range(nodes + 1)]
     world.founders = world.hosts[:nodes]
