@@ -12,6 +12,7 @@ from contextlib import suppress
 from raftlog import CallError, OwnNode
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.kafka import unsupported_requests
+from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.config_requests import ConfigRequests
 from statemachines.topics.kafka.connection import Connection, Handler, InvalidRequest
 from statemachines.topics.kafka.group_requests import GroupRequests
@@ -42,7 +43,8 @@ class FrontEnd:
 
     logs_clients_in = True
 
-    def __init__(self, node: OwnNode) -> None:
+    def __init__(self, node: OwnNode, *, wall_ns: Callable[[], int] = time.time_ns) -> None:
+        self._wall_ns = wall_ns
         self._node = node
         self._routing = Routing(node)
         self._registration = BrokerRegistration(self._routing)
@@ -115,7 +117,7 @@ class FrontEnd:
 
     async def _maintain(self) -> None:
         """Periodically register this broker, enforce timeouts, and run compaction and retention."""
-        expire_at = time.monotonic() + _EXPIRE_SECONDS
+        expire_at = loop_time() + _EXPIRE_SECONDS
         while True:
             if not self._node.is_local:  # this node is no broker, and only refers clients to the brokers
                 await self._transactions.enforce_timeouts()  # clears a former leader's warning
@@ -128,8 +130,8 @@ class FrontEnd:
                 await self._groups.expire_members()
                 await self._transactions.enforce_timeouts()
                 await self._compact()
-                if time.monotonic() >= expire_at:
-                    expire_at = time.monotonic() + _EXPIRE_SECONDS
+                if loop_time() >= expire_at:
+                    expire_at = loop_time() + _EXPIRE_SECONDS
                     for log in (*self._routing.logs, *self._routing.local_record_logs):
                         with suppress(CallError, TopicsError):
                             await self._routing.leadership.while_leading(log, self._expire_records(log))
@@ -170,7 +172,7 @@ class FrontEnd:
 
     async def _compact(self) -> None:
         """Start or finish a compaction pass in the home and in one record group. Every node compacts its replicas."""
-        if time.monotonic() < self._compact_at:
+        if loop_time() < self._compact_at:
             return
         await self._compact_in(self._routing.topic_list)
         # Each pass is a process, so record groups take turns.
@@ -184,9 +186,9 @@ class FrontEnd:
                         self._compacted_log = log
 
     async def _compact_in(self, log: Log) -> None:
-        if failure := await self._node.call(log, class_of(log).compact, time.time_ns() // 1_000_000):
+        if failure := await self._node.call(log, class_of(log).compact, self._wall_ns() // 1_000_000):
             self._node.log("could not compact a partition", reason=failure)
-            self._compact_at = time.monotonic() + _COMPACTION_BACKOFF_SECONDS
+            self._compact_at = loop_time() + _COMPACTION_BACKOFF_SECONDS
 
 
 class BrokerRegistration:
@@ -210,7 +212,7 @@ class BrokerRegistration:
             if broker.node != self._node.id:
                 continue
             if (broker.host, broker.port) != address:
-                self._routing.moved_at = time.monotonic()
+                self._routing.moved_at = loop_time()
             elif not broker.away:
                 return True
         if self._node.leader(self._log) is not None:
@@ -219,7 +221,7 @@ class BrokerRegistration:
 
     async def withdraw_silent(self) -> None:
         """Mark unresponsive brokers offline. A client that lists groups asks every broker, and fails if one is dead."""
-        now, silent = time.monotonic(), self._node.silent_members(self._log)
+        now, silent = loop_time(), self._node.silent_members(self._log)
         self._silent_since = {node: self._silent_since.get(node, now) for node in silent}
         brokers = await self._routing.announced()
         previously_online, self._online_nodes = (

@@ -5,7 +5,6 @@ and SyncGroup block here until the group reaches the next phase.
 """
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import repeat
 from typing import NamedTuple
@@ -16,6 +15,7 @@ import msgspec
 from statemachines.topics.consumer_groups import Committed, Joining, Phase, Standing
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.acl_operations import group_operations
+from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.responses import by_partition, response_of, with_codes
 from statemachines.topics.kafka.routing import Log, NoLeader, Routing
@@ -128,7 +128,7 @@ class GroupRequests:
         ):
             # Issue the id first (KIP-394). Without an id, the member could neither leave nor retry before the
             # response arrives, and the group would wait for it in vain.
-            self._new_ids[group, id] = time.monotonic() + _ID_VALID_SECONDS
+            self._new_ids[group, id] = loop_time() + _ID_VALID_SECONDS
             raise TopicsError(Code.MEMBER_ID_REQUIRED, "join again with this id")
         first = not request["member"] or self._new_ids.pop((group, id), None) is not None
         if first and await self._node.call(log, Topics.phase, group) is Phase.EMPTY:
@@ -357,7 +357,7 @@ class GroupRequests:
 
     async def expire_members(self) -> None:
         """Remove members whose sessions have expired, and end join phases that exceed the rebalance timeout."""
-        now, last_heard = time.monotonic(), self._last_heard
+        now, last_heard = loop_time(), self._last_heard
         if now - self._checked_at > _STALLED_SECONDS:
             last_heard = {}
         self._new_ids = {key: ends for key, ends in self._new_ids.items() if ends > now}
@@ -459,7 +459,7 @@ class GroupRequests:
 
     def _note_alive(self, group: str, member: str) -> None:
         if member:
-            self._last_heard[group, member] = time.monotonic()
+            self._last_heard[group, member] = loop_time()
 
     async def _member_of(self, log: Log, group: str, instance: str | None) -> str:
         """Return the member id for a static member's instance id, or an empty string."""

@@ -1,7 +1,6 @@
 """Handles Produce, Fetch, ListOffsets and DeleteRecords."""
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
@@ -13,6 +12,7 @@ from raftlog import CallError
 from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.compression import NoCodec, Unreadable, decompress
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.fetch_sessions import FetchSession, FetchSessions
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.responses import by_partition, by_partition_concurrently
@@ -141,13 +141,13 @@ class RecordRequests:
 
     async def fetch(self, request: Message) -> Message:
         """Handle Fetch: read the partitions, waiting up to `max_wait_ms` for `min_bytes` unless there is a backlog."""
-        deadline = time.monotonic() + min(request["max_wait_ms"] / 1000, _MAX_WAIT_SECONDS)
+        deadline = loop_time() + min(request["max_wait_ms"] / 1000, _MAX_WAIT_SECONDS)
         session = self._sessions.check_out(request)
         if isinstance(session, Code):
             return {"error": session}
         while True:
             await self._read_changed(session, max(request["max_bytes"], 1))  # Kafka always returns one batch
-            seconds_left = deadline - time.monotonic()
+            seconds_left = deadline - loop_time()
             has_error = any(read.code for read in session.results.values())
             if session.size >= request["min_bytes"] or seconds_left <= 0 or has_error or session.has_backlog:
                 break
@@ -159,7 +159,7 @@ class RecordRequests:
 
     async def _read_changed(self, session: FetchSession, max_bytes: int) -> None:
         """Read a session's changed partitions. Periodically read all of them, since some changes are not notified."""
-        now = time.monotonic()
+        now = loop_time()
         if now - session.read_at >= _POLL_SECONDS:
             session.read_at = now
             session.results.clear()
@@ -274,7 +274,7 @@ class KeyCheck:
 
     async def refresh(self, topics: Iterable[str]) -> None:
         """Cache which of these topics are compacted. The cache expires after a second."""
-        if (now := time.monotonic()) > self._known_until:
+        if (now := loop_time()) > self._known_until:
             self._is_compacted, self._known_until = {}, now + _KEY_CHECK_CACHE_SECONDS
         if names := [name for name in topics if name not in self._is_compacted]:
             with suppress(CallError), self._routing.node.unchecked():

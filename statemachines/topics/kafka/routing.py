@@ -4,12 +4,12 @@ Consumer groups, transactions and the catalog are in the home's log. So are all 
 """
 
 import asyncio
-import time
 
 import msgspec
 
 from raftlog import CallFailed, OwnNode
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Broker
 from statemachines.topics.roles import topic_part
@@ -107,9 +107,9 @@ class Routing:
             self._leaderless_since = None
             return False
         if self._leaderless_since is None:
-            self._leaderless_since = time.monotonic()
+            self._leaderless_since = loop_time()
         timeout = _LEADER_SECONDS if self._had_leader else _FIRST_LEADER_SECONDS
-        return time.monotonic() - self._leaderless_since >= timeout
+        return loop_time() - self._leaderless_since >= timeout
 
     async def brokers(self) -> list[Broker]:
         """Return the brokers to advertise. This node always appears online, with its current address."""
@@ -157,8 +157,8 @@ class Routing:
         Raises:
             NoLeader: this node knows no leader.
         """
-        deadline = time.monotonic() + _FIRST_LEADER_SECONDS
-        while not self.is_cut_off and time.monotonic() < deadline:
+        deadline = loop_time() + _FIRST_LEADER_SECONDS
+        while not self.is_cut_off and loop_time() < deadline:
             if (leader := self._leader_id(log)) is None and self._had_leader:
                 break
             if leader is not None:
@@ -174,9 +174,9 @@ class Routing:
 
         Their addresses may have changed too, and librdkafka keeps the first address that it learns for a coordinator.
         """
-        deadline = time.monotonic() + _MAX_ADDRESS_WAIT_SECONDS
+        deadline = loop_time() + _MAX_ADDRESS_WAIT_SECONDS
         while True:  # `moved_at` advances until its announcement is in the log
-            if (seconds_left := min(self.moved_at + _ADDRESS_WAIT_SECONDS, deadline) - time.monotonic()) <= 0:
+            if (seconds_left := min(self.moved_at + _ADDRESS_WAIT_SECONDS, deadline) - loop_time()) <= 0:
                 return
             await asyncio.sleep(seconds_left)
 

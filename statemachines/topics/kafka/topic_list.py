@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -10,6 +9,7 @@ from uuid import UUID, uuid5
 
 from raftlog import CallFailed, CallForbidden, CallUnknown, MachineError
 from statemachines.topics.errors import Code
+from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.responses import code_of
 from statemachines.topics.kafka.routing import NoLeader, Routing
 from statemachines.topics.machine import Topics
@@ -82,13 +82,13 @@ class TopicList:
         if only_check:
             await self._node.catch_up(self._log)
             method = _CHECKS[method]
-        deadline = time.monotonic() + _LEADER_SECONDS
+        deadline = loop_time() + _LEADER_SECONDS
         while True:
             try:
                 await self._node.call(self._log, method, name, *arguments)
                 break
             except CallFailed as error:  # not applied, so retry here: admin programs rarely do
-                if isinstance(error, CallForbidden) or time.monotonic() > deadline:
+                if isinstance(error, CallForbidden) or loop_time() > deadline:
                     raise
                 if self._routing.is_cut_off:
                     raise NoLeader from None

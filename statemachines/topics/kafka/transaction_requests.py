@@ -8,7 +8,6 @@ delayed in the network, the producer resends it on a new connection and continue
 next transaction halfway (KAFKA-17754), so requests on a producer's older connections are dropped.
 """
 
-import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
@@ -17,6 +16,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 from statemachines.topics.consumer_groups import Reader
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.group_requests import commits_in
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.responses import by_partition, response_of, with_codes
@@ -140,7 +140,7 @@ class TransactionRequests:
         adding = self._add(opened, request, [], request["group"])
         answer = await _response_of(adding, knows_fenced=request["version"] >= _FENCED_VERSION)
         if "error" not in answer:
-            self._awaited_offsets[_claim(request)] = time.monotonic(), end
+            self._awaited_offsets[_claim(request)] = loop_time(), end
         return answer
 
     async def _add(
@@ -220,7 +220,7 @@ class TransactionRequests:
         librdkafka waits forever to send offsets to a former leader that Metadata omitted for a while. It looks for
         the new leader only when one of its connections changes state.
         """
-        cutoff = time.monotonic() - _OFFSETS_SECONDS
+        cutoff = loop_time() - _OFFSETS_SECONDS
         for claim in [claim for claim, (since, _) in self._awaited_offsets.items() if since < cutoff]:
             self._awaited_offsets.pop(claim)[1]()
 

@@ -2,7 +2,6 @@
 
 from contextlib import nullcontext
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
@@ -89,8 +88,7 @@ class Consumer:
 @pytest.fixture
 def clock(monkeypatch):
     """Time stands still: nothing is found by looking at everything again."""
-    now = SimpleNamespace(monotonic=lambda: 1_000.0)
-    monkeypatch.setattr(record_requests, "time", now)
+    monkeypatch.setattr(record_requests, "loop_time", lambda: 1_000.0)
 
 
 async def test_a_new_record_makes_one_partition_be_read(clock):

@@ -3,7 +3,6 @@ stale."""
 
 import asyncio
 from contextlib import nullcontext
-from types import SimpleNamespace
 
 from raftlog import CallFailed, decode_result, encode_call
 from raftlog.machine.applying.applier import Applier
@@ -80,7 +79,7 @@ async def offset(node):
 
 async def test_offsets_and_members_survive_a_change_of_coordinator(monkeypatch):
     now = [1_000.0]
-    monkeypatch.setattr(group_requests, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(group_requests, "loop_time", lambda: now[0])
     log = Log()
     old, new = Replica(1, log), Replica(2, log)
     leads(old, old, new)
