@@ -207,8 +207,7 @@ class Topics(Machine):
     @command(errors=[TopicsError])
     def delete_born(self, name: str, born: int) -> None:
         """Delete a topic only if its `TopicView.born` matches, which spares a newer topic of the same name."""
-        if self._store.topic(name).born != born:
-            raise TopicsError(Code.UNKNOWN_TOPIC_ID, f"{name!r} was deleted and made again")
+        self._check_born(name, born)
         self.delete(name)
 
     @query(errors=[TopicsError])
@@ -646,6 +645,26 @@ class Topics(Machine):
         self._transactions.drop_offsets(group, valid)
         return codes
 
+    @command(errors=[TopicsError])
+    def reset_offsets(
+        self, context: Context, group: str, topic: str, born: int, offsets: dict[int, int]
+    ) -> None:
+        """Set the offsets of a consumer group without members, by partition: all of them, or none.
+
+        `born` is the topic's `TopicView.born`, which spares a newer topic of the same name.
+        """
+        self._check_born(topic, born)
+        if self.phase(group) is not Phase.EMPTY:
+            raise TopicsError(
+                Code.NON_EMPTY_GROUP, f"the group {group!r} has members: stop its consumers first"
+            )
+        for partition, offset in offsets.items():
+            self._store.check_listed(topic, partition)
+            if not 0 <= offset < 1 << 63:
+                raise TopicsError(Code.OFFSET_OUT_OF_RANGE, f"an offset is from 0 to 2**63 - 1, not {offset}")
+        commits = [Commit(topic, at, Committed(offset, -1, "")) for at, offset in offsets.items()]
+        self.commit(context, group, "", -1, None, commits)
+
     @command
     def delete_group(self, group: str) -> int:
         """Delete an empty consumer group and its offsets, and return a Kafka error code."""
@@ -809,6 +828,10 @@ class Topics(Machine):
 
     def _spread_option(self, settings: dict[str, str]) -> tuple[bool, dict[str, str]]:
         return split_spread_option(settings) if self._outboxes.by_log else (False, settings)
+
+    def _check_born(self, name: str, born: int) -> None:
+        if self._store.topic(name).born != born:
+            raise TopicsError(Code.UNKNOWN_TOPIC_ID, f"{name!r} was deleted and made again")
 
     def _check_partition_limit(self, partitions: int) -> None:
         if partitions < 1:

@@ -30,6 +30,10 @@ class TopicView(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     logs: list[int] = []
     """The record group of each partition of a spread topic; otherwise empty."""
 
+    def log_of(self, partition: int) -> int:
+        """Return the number of a partition's record group, or 0 if the topic is not spread."""
+        return self.logs[partition] if self.logs else 0
+
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
     """A request to read one partition from an offset."""
@@ -55,6 +59,35 @@ class Read(msgspec.Struct, frozen=True, array_like=True):
     """The last stable offset: the start of the first open transaction, or `end` if none is open."""
     aborted: list[tuple[int, int, int]] = []
     """For `read_committed`, the aborted transactions in `records`: producer id, first offset, marker offset."""
+
+
+class PartitionView(msgspec.Struct, frozen=True, array_like=True):
+    """A partition's offsets, as in `Read`, and the size of one replica in bytes."""
+
+    topic: str
+    partition: int
+    start: int
+    end: int
+    stable: int
+    size: int
+
+    @classmethod
+    def of_reads(
+        cls, parts: list[Part], reads: list[Read], sizes: dict[str, list[int]]
+    ) -> dict[tuple[str, int], "PartitionView"]:
+        """Combine the results of `Topics.read` and `Topics.sizes`. Skip partitions that were deleted meanwhile."""
+        return {
+            (part.topic, part.partition): cls(
+                part.topic,
+                part.partition,
+                read.start,
+                read.end,
+                read.stable,
+                sizes[part.topic][part.partition],
+            )
+            for part, read in zip(parts, reads, strict=True)
+            if read.end >= 0 and part.partition < len(sizes.get(part.topic, ()))
+        }
 
 
 class ProducerView(msgspec.Struct, frozen=True, array_like=True):

@@ -58,6 +58,8 @@ def part_roles(method: object, arguments: Mapping[str, Any]) -> Sequence[tuple[s
     if method is Topics.commit:
         topics = [("read", topic_part(commit.topic)) for commit in arguments["offsets"]]
         return [("write", GROUP + arguments["group"]), *topics]
+    if method is Topics.reset_offsets:
+        return [("write", GROUP + arguments["group"]), ("read", topic_part(arguments["topic"]))]
     if method is Topics.delete_offsets:
         topics = [("read", topic_part(topic)) for topic, _ in arguments["places"]]
         return [("write", GROUP + arguments["group"]), *topics]

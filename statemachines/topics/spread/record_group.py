@@ -10,7 +10,7 @@ from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch, encode_marker
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.messages import Part, ProducerView, Read
+from statemachines.topics.messages import Part, PartitionView, ProducerView, Read
 from statemachines.topics.partition import Partition
 from statemachines.topics.spread.instructions import (
     Admit,
@@ -45,6 +45,7 @@ class RecordGroup(Machine):
         (read,) = await group.call(RecordGroup.read, [Part("orders", 0, 0, 65_536)], 65_536)
     """
 
+    console_view = "statemachines.topics.console:record_group_view"
     part_roles = "statemachines.topics.roles:part_roles"
 
     def __init__(self) -> None:
@@ -144,6 +145,16 @@ class RecordGroup(Machine):
             name: {number: part.size for number, part in topic.partitions.items()}
             for name, topic in self._topics.items()
         }
+
+    @query
+    def partition_views(self, names: list[str] | None = None) -> list[PartitionView]:
+        """Return the offsets and sizes of this group's partitions of the named topics, or of all topics."""
+        return [
+            PartitionView(name, number, part.start, part.end, part.stable, part.size)
+            for name in (self._topics if names is None else dict.fromkeys(names))
+            if name in self._topics
+            for number, part in self._topics[name].partitions.items()
+        ]
 
     @query
     def ends(self) -> Ends:
