@@ -90,6 +90,7 @@ keep_old_paths()
 
 if TYPE_CHECKING:
     from raftlog.admin.local_cluster import LocalCluster
+    from raftlog.admin.values import RecordGroupStatus
     from raftlog.archive import Archive, ArchiveError, Past
     from raftlog.checks.detectors.timeout import IncompleteCheckWarning
     from raftlog.checks.determinism import CheckFailed, check_machine
@@ -158,6 +159,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "OwnNode": "raftlog.server.front_end",
             "ParentProcess": "raftlog.util.worker",
             "Past": "raftlog.archive",
+            "RecordGroupStatus": "raftlog.admin.values",
             "Seconds": "raftlog.cli.parameters",
             "SqlFunction": "raftlog.sqlite.user_functions",
             "SqlMachine": "raftlog.sqlite.machine",
@@ -263,6 +265,7 @@ __all__ = [
     "QueuedCommands",
     "QuotaUsage",
     "ReadsLogClock",
+    "RecordGroupStatus",
     "Result",
     "Seconds",
     "SessionExpired",

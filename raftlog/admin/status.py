@@ -16,6 +16,7 @@ from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreacha
 from raftlog.admin.codec import SPLIT_STATUS, ArchiveStatus, read_placement, read_start
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.admin.handlers import handler_warnings, known_handlers
+from raftlog.admin.record_groups import known_record_groups, record_group_warnings
 from raftlog.admin.values import SplitStatus
 from raftlog.core.ids import META_GROUP
 from raftlog.node.placement.status import PlacementStatus
@@ -153,6 +154,7 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
     for split in running_splits(answers):
         if split.problem:
             yield f"the split of {split.name} waits: {split.problem} (`raftlog docs splitting`)"
+    yield from record_group_warnings(known_record_groups(answers.values()))
     yield from handler_warnings(known_handlers(answers.values()))
     views = group_views(answers.values())
     if views:
@@ -481,6 +483,20 @@ def machine_values(answers: NodeStatuses) -> list[dict[str, object]]:
     """Return the status of every state machine as a dict, for JSON and tables. Empty if the cluster has only one."""
     views = group_views(answers.values())
     return [_machine_value(view, views[0]) for view in views] if len(views) > 1 else []
+
+
+def group_locations(answers: NodeStatuses) -> dict[str, tuple[str | None, list[str]]]:
+    """Return the names of each group's leader (None without a quorum) and of its nodes, by the group's name."""
+    views = group_views(answers.values())
+    return {
+        view.name: (
+            view.name_of(view.newest.leader) if view.has_quorum else None,
+            sorted(
+                filter(None, map(views[0].name_of, view.listed.nodes or view.newest.voters)), key=natural_key
+            ),
+        )
+        for view in views
+    }
 
 
 def _machine_value(view: GroupView, first: GroupView) -> dict[str, object]:

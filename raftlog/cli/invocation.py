@@ -21,7 +21,7 @@ import msgspec
 from click.core import ParameterSource
 
 from raftlog.cli.exit_codes import CommandFailed, Exit
-from raftlog.cli.machines import choose_machine, runs_only
+from raftlog.cli.machines import choose_machine, read_directory, runs_only
 from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.client import BlockingClient
@@ -112,6 +112,22 @@ class Invocation:
                 )
             else:
                 yield client
+
+    def machine_name(self, client: BlockingClient, machine: type[Machine]) -> str:
+        """Return the name of the state machine for which `connect(machine)` has yielded `client`."""
+        if (name := choose_machine(client, self.machine, machine.name)) is not None:
+            return name
+        directory = read_directory(client)
+        return "" if directory is None else directory.machines[0].name
+
+    def group_locations(self) -> dict[str, tuple[str | None, list[str]]]:
+        """Return the names of each group's leader (or None) and of its nodes, by the group's name.
+
+        The result is empty if the caller may not read the cluster's status.
+        """
+        from raftlog.admin.status import cluster_statuses, group_locations
+
+        return group_locations(self.run(cluster_statuses))
 
     def answer(self, value: object, words: str | None) -> None:
         """Print a result: `value` as JSON with `--json`, otherwise `words` unless that is None."""

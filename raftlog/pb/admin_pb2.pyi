@@ -1421,6 +1421,7 @@ class StatusReply(_message.Message):
     HANDLERS_FIELD_NUMBER: _builtins.int
     SPLITS_FIELD_NUMBER: _builtins.int
     LIST_CHANGES_FIELD_NUMBER: _builtins.int
+    RECORD_GROUPS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1507,6 +1508,10 @@ class StatusReply(_message.Message):
 
     @_builtins.property
     def splits(self) -> _containers.RepeatedCompositeFieldContainer[Global___SplitStatus]: ...
+    @_builtins.property
+    def record_groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecordGroupStatus]:
+        """from a node with a Kafka port, if topics are spread"""
+
     def __init__(
         self,
         *,
@@ -1543,16 +1548,66 @@ class StatusReply(_message.Message):
         handlers: _abc.Iterable[Global___HandlerStatus] | None = ...,
         splits: _abc.Iterable[Global___SplitStatus] | None = ...,
         list_changes: _builtins.int = ...,
+        record_groups: _abc.Iterable[Global___RecordGroupStatus] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "record_groups", b"record_groups", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_ready) -> _WhichOneofReturnType__why_not_ready | None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class RecordGroupStatus(_message.Message):
+    """One node's view of a group that stores partitions of spread topics."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    LEADER_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    UNDELIVERED_FIELD_NUMBER: _builtins.int
+    UNDELIVERED_SECONDS_FIELD_NUMBER: _builtins.int
+    LEADERLESS_SECONDS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    leader: _builtins.str
+    """the name of the node to which Kafka clients are sent; empty: none"""
+    partitions: _builtins.int
+    bytes: _builtins.int
+    """of the records in the node's replica; absent: the node has no replica"""
+    undelivered: _builtins.int
+    """the number of unconfirmed instructions"""
+    undelivered_seconds: _builtins.float
+    """since the node first saw the oldest of these instructions"""
+    leaderless_seconds: _builtins.float
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        leader: _builtins.str = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+        partitions: _builtins.int = ...,
+        bytes: _builtins.int | None = ...,
+        undelivered: _builtins.int = ...,
+        undelivered_seconds: _builtins.float = ...,
+        leaderless_seconds: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_bytes", b"_bytes", "bytes", b"bytes", "leader", b"leader", "leaderless_seconds", b"leaderless_seconds", "name", b"name", "nodes", b"nodes", "partitions", b"partitions", "undelivered", b"undelivered", "undelivered_seconds", b"undelivered_seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__bytes: _TypeAlias = _typing.Literal["bytes"]  # noqa: Y015
+    _WhichOneofArgType__bytes: _TypeAlias = _typing.Literal["_bytes", b"_bytes"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__bytes) -> _WhichOneofReturnType__bytes | None: ...
+
+Global___RecordGroupStatus: _TypeAlias = RecordGroupStatus  # noqa: Y015
 
 @_typing.final
 class HandlerStatus(_message.Message):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Never, TypeVar
 
 from raftlog.admin import Operator
+from raftlog.admin.values import RecordGroupStatus
 from raftlog.core.ids import Boot
 from raftlog.machine.command_catalog import encode_catalog
 from raftlog.server.access import Access
@@ -52,6 +53,8 @@ class ServerContext:
     """The front end's current warnings for operators, by subject."""
     front_end_gauges: dict[str, tuple[str, str, Mapping[str, float]]] = field(default_factory=dict)
     """The front end's gauges by name, each as (help text, label name, values by label value)."""
+    record_groups: dict[int, Sequence[RecordGroupStatus]] = field(default_factory=dict)
+    """The front ends' last reports about record groups, by the group id of each front end's state machine."""
     build: str = field(default_factory=source_digest)
     """The digest of the raftlog sources, taken at startup."""
     catalog: bytes = field(init=False)

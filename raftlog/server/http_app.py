@@ -96,7 +96,7 @@ class HttpApp:
             self._clients = await open_clients()
             cluster = ClusterPage(options.display_name, self._poller, self._newest_entries)
             past = await stack.enter_async_context(aclosing(PastReader(self._poller)))
-            machines = MachinePages(self._machines, past, context.log)
+            machines = MachinePages(self._machines, past, self._poller, context.log)
             classes = (options.machine, *options.further_machines.values())
             v1 = (*event_routes(self._streams, v1=True), *v1_call_routes(self._machines))
             front_ends = FrontEndRoutes(
@@ -166,6 +166,7 @@ class HttpApp:
             archives=tuple(context.directory.archives.statuses()),
             placement=None if node is None else node.placer.status,
             splits=() if node is None else node.machines.listed.splits,
+            record_groups=status.record_groups,
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,

@@ -8,7 +8,7 @@ import msgspec
 
 from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
-from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, TakenSnapshot
+from raftlog.admin.values import ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress, TakenSnapshot
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.split import replacing_split
@@ -104,6 +104,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     placement: PlacementStatus | None = None
     handlers: tuple[HandlerStatus, ...] = ()
     splits: tuple[SplitStatus, ...] = ()
+    record_groups: tuple[RecordGroupStatus, ...] = ()
 
 
 def node_status(
@@ -174,6 +175,7 @@ def node_status(
         placement=None if node is None else node.placer.status,
         handlers=() if measures is None else tuple(_handlers(measures)),
         splits=() if node is None else SplitStatus.all_of(node.machines.listed),
+        record_groups=tuple(status for report in context.record_groups.values() for status in report),
     )
 
 

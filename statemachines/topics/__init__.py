@@ -9,7 +9,7 @@
 - `kafka`: the front end that speaks Kafka's wire protocol.
 - `spread`: topics whose partitions are in further Raft groups.
 - `links`: connectors between topics and other state machines.
-- `cli`, `console`: the `raftlog topics` command and the console page.
+- `cli`, `console`, `console_*`: the `raftlog topics` command and the console pages.
 """
 
 from statemachines.topics.machine import Topics

@@ -6,22 +6,23 @@
 
 import os
 import time
-from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import click
 from click.core import ParameterSource
 
-from raftlog import Invocation, format_duration, format_size, printable
+from raftlog import BlockingClient, CallError, Invocation, format_duration, format_size, printable
 from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.links.cli import fill, follow, list_links, unlink
 from statemachines.topics.machine import Topics
-from statemachines.topics.messages import Part, TopicView
+from statemachines.topics.messages import Part, PartitionView, TopicView
 from statemachines.topics.settings import DEFAULTS, PARTITIONS_VARIABLE, split_list
 from statemachines.topics.spread.cli import spread
-from statemachines.topics.transactions import Transaction
+from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.transactions import TopicPartition, Transaction
 
 MACHINE = "statemachines.topics:Topics"
 _PARTITIONS_PER_READ = 2000
@@ -88,28 +89,120 @@ def topics(
 
 
 @click.command("list")
+@click.option("--partitions", is_flag=True, help="List each partition with its group, leader and nodes.")
 @click.pass_obj
-def list_topics(raftlog: Invocation) -> None:
+def list_topics(raftlog: Invocation, partitions: bool) -> None:
     """List the topics with their partitions, records, size and retention.
 
     Records are counted by their offsets, so the count includes transaction markers and records that compaction has
-    removed. The size is that of one replica.
+    removed. The size is that of one replica. Figures that depend on a record group which does not respond are
+    `unknown`, or null in JSON.
     """
     with raftlog.connect(Topics) as client:
         views = sorted(client.call(Topics.topics), key=lambda view: view.name)
-        sizes = client.call(Topics.sizes)
-        parts = [Part(view.name, at, -1, 0) for view in views for at in range(view.partitions)]
-        records = Counter[str]()
-        for first in range(0, len(parts), _PARTITIONS_PER_READ):
-            batch = parts[first : first + _PARTITIONS_PER_READ]
-            for part, read in zip(batch, client.call(Topics.read, batch, 0), strict=True):
-                records[part.topic] += read.end - read.start
-    described = [_describe_topic(view, records[view.name], sum(sizes.get(view.name, ()))) for view in views]
-    lines = table_lines([("name", "partitions", "records", "size", "retention"), *map(_topic_row, described)])
-    raftlog.answer(described, "\n".join(lines) if views else "there are no topics")
+        stored = _home_partitions(client, views) | _spread_partitions(raftlog, client, views)
+        home = raftlog.machine_name(client, Topics) if partitions else ""
+    if partitions:
+        locations = raftlog.group_locations()
+        described = [
+            _describe_partition(view, at, stored.get((view.name, at)), home, locations)
+            for view in views
+            for at in range(view.partitions)
+        ]
+        rows = [
+            ("topic", "partition", "records", "size", "group", "leader", "nodes"),
+            *map(_partition_row, described),
+        ]
+    else:
+        described = [_describe_topic(view, stored) for view in views]
+        rows = [("name", "partitions", "records", "size", "retention"), *map(_topic_row, described)]
+    raftlog.answer(described, "\n".join(table_lines(rows)) if views else "there are no topics")
 
 
-def _describe_topic(view: TopicView, records: int, size: int) -> dict[str, Any]:
+def _home_partitions(client: BlockingClient, views: list[TopicView]) -> dict[TopicPartition, PartitionView]:
+    parts = [Part(view.name, at, -1, 0) for view in views if not view.logs for at in range(view.partitions)]
+    reads = []
+    for first in range(0, len(parts), _PARTITIONS_PER_READ):
+        reads += client.call(Topics.read, parts[first : first + _PARTITIONS_PER_READ], 0)
+    return PartitionView.of_reads(parts, reads, client.call(Topics.sizes))
+
+
+def _spread_partitions(
+    raftlog: Invocation, client: BlockingClient, views: list[TopicView]
+) -> dict[TopicPartition, PartitionView]:
+    """Ask all record groups concurrently, and print a warning for each group that does not respond."""
+    if not (logs := sorted({log for view in views for log in view.logs})):
+        return {}
+    if raftlog.past is not None:
+        advice = "query a record group, as in `--machine topics.1 call partition_views`"
+        click.echo(f"warning: the records of spread topics are not counted in an archive: {advice}", err=True)
+        return {}
+    home, stored = raftlog.machine_name(client, Topics), dict[TopicPartition, PartitionView]()
+    with ThreadPoolExecutor(len(logs)) as threads:
+        calls = threads.map(lambda log: _ask_record_group(client, f"{home}.{log}"), logs)
+        for result in calls:
+            stored.update(((view.topic, view.partition), view) for view in result)
+    return stored
+
+
+def _ask_record_group(client: BlockingClient, name: str) -> list[PartitionView]:
+    try:
+        return client.machine(name).call(RecordGroup.partition_views)
+    except CallError as error:
+        warning = f"warning: the partitions in {name} are unavailable (see `raftlog status`): {error.refusal.reason}"
+        click.echo(printable(warning), err=True)
+        return []
+
+
+def _describe_partition(
+    topic: TopicView,
+    number: int,
+    stored: PartitionView | None,
+    home: str,
+    locations: dict[str, tuple[str | None, list[str]]],
+) -> dict[str, Any]:
+    group = f"{home}.{topic.logs[number]}" if topic.logs else home
+    leader, nodes = locations.get(group, (None, None))
+    return {
+        "topic": topic.name,
+        "partition": number,
+        **_totals([stored]),
+        "group": group,
+        "leader": leader,
+        "nodes": nodes,
+    }
+
+
+def _partition_row(partition: dict[str, Any]) -> tuple[str, ...]:
+    nodes = partition["nodes"]
+    location = (partition["leader"] or "none", " ".join(nodes)) if nodes else ("unknown", "unknown")
+    return (
+        partition["topic"],
+        str(partition["partition"]),
+        *_total_cells(partition),
+        partition["group"],
+        *map(printable, location),
+    )
+
+
+def _totals(partitions: list[PartitionView | None]) -> dict[str, int | None]:
+    """Return the records and bytes of some partitions. Both are None if any partition is unavailable."""
+    known = list(filter(None, partitions))
+    if len(known) < len(partitions):
+        return {"records": None, "bytes": None}
+    return {
+        "records": sum(view.end - view.start for view in known),
+        "bytes": sum(view.size for view in known),
+    }
+
+
+def _total_cells(totals: dict[str, Any]) -> tuple[str, str]:
+    if totals["records"] is None:
+        return "unknown", "unknown"
+    return f"{totals['records']:,}", format_size(totals["bytes"])
+
+
+def _describe_topic(view: TopicView, stored: dict[TopicPartition, PartitionView]) -> dict[str, Any]:
     """Return a topic's JSON form. A retention limit is None if it is unset, or if the cleanup policy ignores it."""
     settings = {**DEFAULTS, **view.settings}
     policy = split_list(settings["cleanup.policy"])
@@ -119,8 +212,8 @@ def _describe_topic(view: TopicView, records: int, size: int) -> dict[str, Any]:
     return {
         "name": view.name,
         "partitions": view.partitions,
-        "records": records,
-        "bytes": size,
+        **_totals([stored.get((view.name, at)) for at in range(view.partitions)]),
+        "spread": bool(view.logs),
         "retention_ms": age if age >= 0 else None,
         "retention_bytes": max_size if max_size >= 0 else None,
         "compacted": "compact" in policy,
@@ -133,7 +226,7 @@ def _topic_row(topic: dict[str, Any]) -> tuple[str, ...]:
         retention.append(format_duration(topic["retention_ms"] / 1000))
     if topic["retention_bytes"] is not None:
         retention.append(f"{format_size(topic['retention_bytes'])} per partition")
-    counts = f"{topic['partitions']:,}", f"{topic['records']:,}", format_size(topic["bytes"])
+    counts = f"{topic['partitions']:,}", *_total_cells(topic)
     return topic["name"], *counts, ", ".join(retention) or "forever"
 
 

@@ -1,24 +1,34 @@
 """The page of `Topics` in the console: topics with their records, and consumer groups with their lag."""
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from raftlog import ConsolePage
+from raftlog import ConsolePage, RecordGroupStatus
 from statemachines.topics.compression import NoCodec
+from statemachines.topics.console_offsets import reset_page
+from statemachines.topics.console_partitions import (
+    UNKNOWN,
+    PartitionViews,
+    offset_since,
+    parse_millis,
+    parse_offset,
+    partition_views,
+    read_committed,
+)
+from statemachines.topics.console_search import search_fields, search_page
 from statemachines.topics.errors import Code
 from statemachines.topics.isolation import committed_batches
 from statemachines.topics.links.messages import StoredRecord, decode_batch
 from statemachines.topics.machine import Topics
-from statemachines.topics.messages import Commit, Part, Read
+from statemachines.topics.messages import Commit, PartitionView, Read, TopicView
+from statemachines.topics.spread.record_group import RecordGroup
 
 _ROWS = 100
 _RECORDS = 20
-_BYTES = 1 << 20
 _MAX_READS = 8
-"""The maximum number of reads, of `_BYTES` each, for one page of records."""
+"""The maximum number of reads for one page of records."""
 
 TopicPartition = tuple[str, int]
 
@@ -47,8 +57,26 @@ async def view(page: ConsolePage) -> None:
         await _group(page, group)
     else:
         part = page.field("name", "Topics and groups whose names contain")
-        await _topics(page, part)
-        await _groups(page, part)
+        await _overview(page, part)
+
+
+async def record_group_view(page: ConsolePage) -> None:
+    """Render the page of one record group. The methods that only nodes should call get no form."""
+    page.forms(
+        RecordGroup,
+        [RecordGroup.offset_since, RecordGroup.producers],
+        destructive=[RecordGroup.delete_records],
+    )
+    part = page.field("name", "Topics whose names contain")
+    page.table(
+        "Partitions",
+        ["Topic", "Partition", "First offset", "Next offset", "Bytes"],
+        sorted(
+            (stored.topic, stored.partition, stored.start, stored.end, stored.size)
+            for stored in await page.call(RecordGroup.partition_views)
+            if part in stored.topic
+        ),
+    )
 
 
 def explain_rejection(command: str, result: Any) -> str | None:
@@ -74,23 +102,23 @@ async def _bootstrap_servers(page: ConsolePage) -> None:
         page.line("No node has a Kafka port. Start the nodes with --front-end HOST:PORT.")
 
 
-async def _topics(page: ConsolePage, part: str) -> None:
-    topics = sorted(
-        (topic.name, topic.partitions) for topic in await page.call(Topics.topics) if part in topic.name
+async def _overview(page: ConsolePage, part: str) -> None:
+    catalog = sorted(await page.call(Topics.topics), key=lambda topic: topic.name)
+    topics = [topic for topic in catalog if part in topic.name]
+    groups = sorted(
+        (group for group in await page.call(Topics.groups) if part in group.name),
+        key=lambda group: group.name,
     )
-    ends = await _ends(page, ((name, at) for name, count in topics[:_ROWS] for at in range(count)))
-    sizes = await page.call(Topics.sizes)
+    commits = await asyncio.gather(*(page.call(Topics.committed, group.name) for group in groups[:_ROWS]))
+    is_spread = any(topic.logs for topic in catalog)
+    needed = {topic.name for topic in topics[:_ROWS]} | {commit.topic for each in commits for commit in each}
+    views = await partition_views(page, [topic for topic in catalog if topic.name in needed])
     page.table(
         _title("Topics", len(topics)),
         ["Topic", "Partitions", "Offsets kept", "Bytes"],
         (
-            [
-                page.link(name, topic=name),
-                count,
-                sum(ends[name, at].end - ends[name, at].start for at in range(count)),
-                sum(sizes.get(name, ())),
-            ]
-            for name, count in topics[:_ROWS]
+            [page.link(topic.name, topic=topic.name), topic.partitions, *_totals(topic, views)]
+            for topic in topics[:_ROWS]
         ),
     )
     page.line(
@@ -102,17 +130,6 @@ async def _topics(page: ConsolePage, part: str) -> None:
             {"name": "", "partitions": "1"},
         )
     )
-
-
-async def _groups(page: ConsolePage, part: str) -> None:
-    groups = sorted(
-        (group for group in await page.call(Topics.groups) if part in group.name),
-        key=lambda group: group.name,
-    )
-    commits = await asyncio.gather(*(page.call(Topics.committed, group.name) for group in groups[:_ROWS]))
-    ends = await _ends(
-        page, {(commit.topic, commit.partition) for group_commits in commits for commit in group_commits}
-    )
     page.table(
         _title("Consumer groups", len(groups)),
         ["Group", "State", "Members", "Topics", "Lag"],
@@ -122,34 +139,89 @@ async def _groups(page: ConsolePage, part: str) -> None:
                 group.phase.name.lower(),
                 len(group.members),
                 ", ".join(sorted({commit.topic for commit in group_commits})),
-                sum(_lag(commit, ends) for commit in group_commits),
+                _lag(group_commits, views),
             ]
             for group, group_commits in zip(groups, commits, strict=False)
         ),
+    )
+    if is_spread:
+        await _record_groups(page)
+
+
+async def _record_groups(page: ConsolePage) -> None:
+    page.table(
+        "Record groups",
+        ["Group", "Leader", "Nodes", "Partitions", "Bytes", "Undelivered instructions", "Oldest (seconds)"],
+        (
+            [
+                name,
+                *_location(group),
+                group.partitions,
+                UNKNOWN if group.bytes is None else group.bytes,
+                group.undelivered,
+                round(group.undelivered_seconds),
+            ]
+            for name, group in (await page.record_groups()).items()
+        ),
+        empty="No node reports on the record groups at this moment.",
+    )
+
+
+async def _find_topic(page: ConsolePage, name: str) -> TopicView | None:
+    if matches := await page.call(Topics.topics, [name]):
+        return matches[0]
+    page.line(f"There is no topic {name!r}.")
+    return None
+
+
+async def _partitions(page: ConsolePage, topic: TopicView, views: PartitionViews, chosen: int) -> None:
+    """Show the page of the partition table that has the chosen partition."""
+    groups = await page.record_groups() if topic.logs else {}
+
+    def cells(at: int) -> Iterator[object]:
+        yield page.link(at, topic=topic.name, partition=at)
+        stored = views.get((topic.name, at))
+        yield from (stored.start, stored.end) if stored else (UNKNOWN, UNKNOWN)
+        if topic.logs:
+            group = f"{page.machine_name}.{topic.logs[at]}"
+            yield from (stored.size if stored else UNKNOWN, group, *_location(groups.get(group)))
+
+    first = chosen - chosen % _ROWS
+    end = min(first + _ROWS, topic.partitions)
+    page.table(
+        f"Partitions of {topic.name}",
+        [
+            "Partition",
+            "First offset",
+            "Next offset",
+            *(("Bytes", "Group", "Leader", "Nodes") if topic.logs else ()),
+        ],
+        map(cells, range(first, end)),
+    )
+    page.line(
+        page.link("Previous partitions", topic=topic.name, partition=first - _ROWS) if first else None,
+        page.link("Next partitions", topic=topic.name, partition=end) if end < topic.partitions else None,
     )
 
 
 async def _topic(page: ConsolePage, name: str) -> None:
     page.line(page.link("All topics"))
-    if not (matches := await page.call(Topics.topics, [name])):
-        page.line(f"There is no topic {name!r}.")
+    if (topic := await _find_topic(page, name)) is None:
         return
-    [topic] = matches
-    ends = await _ends(page, ((name, at) for at in range(topic.partitions)))
-    page.table(
-        f"Partitions of {name}",
-        ["Partition", "First offset", "Next offset"],
-        (
-            [page.link(at, topic=name, partition=at), bounds.start, bounds.end]
-            for (_, at), bounds in ends.items()
-        ),
-    )
-    at = min(page.number("partition"), topic.partitions - 1)
+    if page.get("key") or page.get("value"):
+        await search_page(page, topic)
+        return
+    views, at = await partition_views(page, [topic]), min(page.number("partition"), topic.partitions - 1)
+    await _partitions(page, topic, views, at)
+    search_fields(page, topic)
     try:
-        if page.get("record") is not None:
-            await _record(page, name, at, page.number("record"))
+        if (name, at) not in views:
+            page.line(f"The records of partition {at} are unavailable.")
+        elif page.get("record") is not None:
+            await _record(page, topic, at, page.number("record"))
             return
-        await _partition(page, name, at, ends[name, at])
+        else:
+            await _partition(page, topic, at, views[name, at])
     except NoCodec as error:
         page.error(f"The records cannot be shown: {error}.")
     page.table(
@@ -171,17 +243,17 @@ async def _topic(page: ConsolePage, name: str) -> None:
     )
 
 
-async def _partition(page: ConsolePage, topic: str, partition: int, ends: Read) -> None:
+async def _partition(page: ConsolePage, topic: TopicView, partition: int, ends: PartitionView) -> None:
     """Show the records from the chosen offset or time, or else the newest."""
-    here = {"topic": topic, "partition": partition}
+    here = {"topic": topic.name, "partition": partition}
     offset = page.field("offset", f"Read partition {partition} from offset", keep=here).strip()
     time = page.field("time", "Or from time", keep=here, kind="time")
     try:
-        first = (
-            int(offset) if offset else await _offset_at(page, topic, partition, time, ends) if time else None
-        )
-    except ValueError:
-        page.error(f"{offset or time!r} is not {'an offset: type a whole number' if offset else 'a time'}.")
+        first = parse_offset(offset) if offset else None
+        if first is None and time:
+            first = await offset_since(page, topic, ends, parse_millis(time))
+    except ValueError as error:
+        page.error(str(error))
         return
     start = min(max(ends.start, ends.stable - _RECORDS if first is None else first), ends.end)
     records, following = await _read(page, topic, partition, start, ends.stable)
@@ -214,9 +286,9 @@ async def _partition(page: ConsolePage, topic: str, partition: int, ends: Read) 
     )
 
 
-async def _record(page: ConsolePage, topic: str, partition: int, offset: int) -> None:
+async def _record(page: ConsolePage, topic: TopicView, partition: int, offset: int) -> None:
     """Show one record in full; the table of records shortens its cells."""
-    page.line(page.link("Records from here", topic=topic, partition=partition, offset=offset))
+    page.line(page.link("Records from here", topic=topic.name, partition=partition, offset=offset))
     records, _ = await _read(page, topic, partition, offset, offset + 1)
     if not records or records[0].offset != offset:
         page.line(f"Partition {partition} has no committed record at offset {offset}.")
@@ -231,23 +303,15 @@ async def _record(page: ConsolePage, topic: str, partition: int, offset: int) ->
     page.table("Headers", ["Name", "Value"], message.headers)
 
 
-async def _offset_at(page: ConsolePage, topic: str, partition: int, time: str, ends: Read) -> int:
-    """Return the offset of the first record at or after an ISO 8601 time. Raises ValueError."""
-    parsed = datetime.fromisoformat(time)
-    millis = round(parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp() * 1000)
-    offset_and_time = await page.call(Topics.offset_since, topic, partition, max(millis, 0))
-    return ends.end if offset_and_time is None else offset_and_time[0]
-
-
 async def _read(
-    page: ConsolePage, topic: str, partition: int, offset: int, end: int
+    page: ConsolePage, topic: TopicView, partition: int, offset: int, end: int
 ) -> tuple[list[StoredRecord], int]:
     """Return a page of committed records from `offset`, and the offset at which the next page begins."""
     records: list[StoredRecord] = []
     for _ in range(_MAX_READS):
         if offset >= end:
             break
-        [read] = await page.call(Topics.read_committed, [Part(topic, partition, offset, _BYTES)], _BYTES)
+        read = await read_committed(page, topic, partition, offset)
         records += await asyncio.to_thread(
             list, islice(_records(partition, read, offset), _RECORDS - len(records))
         )
@@ -259,25 +323,35 @@ async def _read(
 
 async def _group(page: ConsolePage, name: str) -> None:
     page.line(page.link("All groups"))
+    if (reset := page.get("reset")) is not None:
+        if (topic := await _find_topic(page, reset)) is not None:
+            await reset_page(page, name, topic)
+        return
     commits = sorted(
         await page.call(Topics.committed, name), key=lambda commit: (commit.topic, commit.partition)
     )
-    ends = await _ends(page, ((commit.topic, commit.partition) for commit in commits))
+    members = [member for group in await page.call(Topics.groups, [name]) for member, _ in group.members]
+    topics = await page.call(Topics.topics, sorted({commit.topic for commit in commits}))
+    views = await partition_views(page, topics)
     page.table(
         f"Committed offsets of {name}",
-        ["Topic", "Partition", "Committed offset", "Next offset", "Lag"],
+        ["Topic", "Partition", "Committed offset", "Next offset", "Lag", ""],
         (
             [
                 page.link(commit.topic, topic=commit.topic),
                 commit.partition,
                 commit.committed.offset,
-                ends[commit.topic, commit.partition].end,
-                _lag(commit, ends),
+                stored.end if (stored := views.get((commit.topic, commit.partition))) else UNKNOWN,
+                _lag([commit], views),
+                page.link("Reset", group=name, reset=commit.topic, partition=commit.partition)
+                if page.may_write
+                else " ",
             ]
             for commit in commits
         ),
     )
-    members = (member for group in await page.call(Topics.groups, [name]) for member, _ in group.members)
+    for topic in topics[:_ROWS] if page.may_write else ():
+        page.line(page.link(f"Reset all offsets in {topic.name}", group=name, reset=topic.name))
     page.table(
         "Members",
         ["Client", "Host", "Member"],
@@ -285,17 +359,26 @@ async def _group(page: ConsolePage, name: str) -> None:
     )
 
 
-async def _ends(page: ConsolePage, places: Iterable[TopicPartition]) -> dict[TopicPartition, Read]:
-    """Return the start, end and last stable offset of each partition."""
-    parts = [Part(topic, at, -1, 0) for topic, at in places]
-    reads = await page.call(Topics.read, parts, 0) if parts else []
-    return {(part.topic, part.partition): read for part, read in zip(parts, reads, strict=True)}
+def _location(group: RecordGroupStatus | None) -> tuple[str, str]:
+    return (group.leader or "none", " ".join(group.nodes) or UNKNOWN) if group else (UNKNOWN, UNKNOWN)
 
 
-def _lag(commit: Commit, ends: Mapping[TopicPartition, Read]) -> int:
-    """Return a group's lag in one partition. Records that were deleted before the group read them do not count."""
-    read = ends[commit.topic, commit.partition]
-    return max(read.end - max(commit.committed.offset, read.start), 0)
+def _totals(topic: TopicView, views: PartitionViews) -> tuple[int | str, int | str]:
+    """Return a topic's retained offsets and bytes."""
+    known = [views[topic.name, at] for at in range(topic.partitions) if (topic.name, at) in views]
+    if len(known) < topic.partitions:
+        return UNKNOWN, UNKNOWN
+    return sum(stored.end - stored.start for stored in known), sum(stored.size for stored in known)
+
+
+def _lag(commits: Iterable[Commit], views: PartitionViews) -> int | str:
+    """Return a group's lag in some partitions. Records that were deleted before the group read them do not count."""
+    lag = 0
+    for commit in commits:
+        if (stored := views.get((commit.topic, commit.partition))) is None:
+            return UNKNOWN
+        lag += max(stored.end - max(commit.committed.offset, stored.start), 0)
+    return lag
 
 
 def _records(partition: int, read: Read, first: int) -> Iterator[StoredRecord]:

@@ -58,6 +58,13 @@ def records(data: bytes, count: int, at: int = 0) -> Iterator[Record]:
         raise Malformed("the batch ends within a record") from None
 
 
+def value_of(data: bytes, record: Record) -> bytes | None:
+    """Return the value of a record that `records` has yielded, without parsing its headers."""
+    key_size, at = read_varint(data, read_varint(data, record.after_time)[1])
+    size, at = read_varint(data, at + max(key_size, 0))
+    return None if size < 0 else data[at : min(at + size, record.end)]
+
+
 def all_have_keys(data: bytes) -> bool:
     """Return whether every readable record has a key. This scan is four times as fast as `records`."""
     at, size = 0, len(data)

@@ -19,6 +19,7 @@ from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.local_cluster import NodeProcess
 from raftlog.admin.outages import describe_tolerance, unreachable_members
+from raftlog.admin.record_groups import describe_record_group, known_record_groups
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import (
     NodeStatuses,
@@ -101,7 +102,8 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     for each node. With several state machines there are also
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
     `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
-    `raftlog handlers list`. `splits` has the progress of running splits.
+    `raftlog handlers list`. `splits` has the progress of running splits, and `record_groups` the state of the
+    groups that store spread topics.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:
@@ -197,6 +199,7 @@ def as_document(answers: NodeStatuses) -> dict[str, object]:
         "archives": archives,
         "placement": placement and placement.as_json(),
         "splits": msgspec.to_builtins(running_splits(answers)),
+        "record_groups": msgspec.to_builtins(known_record_groups(answers.values())),
         "handlers": msgspec.to_builtins(known_handlers(answers.values())),
     }
     return {"nodes": list(node_values(answers)), **{name: rows for name, rows in further.items() if rows}}
@@ -215,6 +218,7 @@ def as_table(answers: NodeStatuses) -> RenderableType:
         *_direct_links(nodes),
         *moves,
         *(split.progress for split in running_splits(answers)),
+        *map(describe_record_group, known_record_groups(answers.values())),
         *map(describe_archive, known_archives(answers)),
         *describe_handlers(known_handlers(answers.values())),
         *_problems(answers),

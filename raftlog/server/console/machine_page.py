@@ -15,9 +15,12 @@ from typing import Any, Literal
 import msgspec
 from aiohttp import web
 
-from raftlog.machine.calls import CallError, MachineFault, decode_arguments, method_named
+from raftlog.admin.record_groups import known_record_groups
+from raftlog.admin.values import RecordGroupStatus
+from raftlog.machine.calls import CallError, CallFailed, MachineFault, decode_arguments, method_named
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
+from raftlog.machine.result import Refusal
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
@@ -33,6 +36,7 @@ from raftlog.server.console.page import (
     sentence,
 )
 from raftlog.server.console.past_queries import PastReader, PastUnavailable
+from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.http.call_runner import CallOptions, dispatch, reject_preconditions
 from raftlog.server.http.openapi import openapi
 from raftlog.server.http.routing import (
@@ -53,6 +57,8 @@ FieldKind = Literal["text", "bytes", "number", "json"]
 _MAX_EXAMPLE_DEPTH = 4
 _EXAMPLES = {"string": "", "integer": 0, "number": 0.0, "boolean": False}
 _QUERY_SECONDS = 15.0
+_ATTACHED_QUERY_SECONDS = 3.0
+"""Short, so that a page can still show its other groups."""
 _COMMAND_OUTCOMES = {
     "failed": "The command was rejected, and nothing was changed. ",
     "fault": "The command failed, and its earlier changes remain. ",
@@ -117,7 +123,10 @@ class PageRequest(msgspec.Struct, frozen=True):
 class MachinePages:
     """The routes behind the state machine pages. They respond with blocks of text, which the browser lays out."""
 
-    def __init__(self, machines: HttpMachines, past: PastReader, log: Callable[..., None]) -> None:
+    def __init__(
+        self, machines: HttpMachines, past: PastReader, poller: StatusPoller, log: Callable[..., None]
+    ) -> None:
+        self._poller = poller
         self._machines = machines
         self._past = past
         self._log = log
@@ -180,7 +189,7 @@ class MachinePages:
                 return
             # The button relied on the state that the page showed. Rerun the view, and call what it offers now.
             if recheck is not None:
-                if (action := await self._current_action(request, machine, kind, page, recheck)) is None:
+                if (action := await self._current_action(request, machine, kind, recheck)) is None:
                     page.error(
                         "Nothing was done: the data has changed since the page showed it. Check it again."
                     )
@@ -199,13 +208,11 @@ class MachinePages:
         await self._fill(page, machine, call, is_command=not form.is_query)
         return json_response({"blocks": page.blocks})
 
-    @staticmethod
     async def _current_action(
-        request: web.Request, machine: TargetMachine, kind: type[Machine], page: ConsolePage, recheck: Recheck
+        self, request: web.Request, machine: TargetMachine, kind: type[Machine], recheck: Recheck
     ) -> Action | None:
         """Run the view again, and return the action that it now offers for the same state."""
-        run_query = partial(_run_for_view, request, machine)
-        fresh = ConsolePage(run_query, recheck.parameters, may_write=page.may_write, replica=page.replica)
+        fresh = self._current_page(request, machine, recheck.parameters)
         if kind.console_view:
             await resolve_name(kind.console_view)(fresh)
         return next((action for state, action in fresh.actions if state == recheck.state), None)
@@ -228,15 +235,43 @@ class MachinePages:
                     403,
                     "a past state may contain data that was deleted since, so reading it needs the role admin",
                 )
-            query_archive = partial(self._past.call, machine.name, page_request.at)
-            return machine, page_request, ConsolePage(query_archive, page_request.parameters)
-        page = ConsolePage(
-            partial(_run_for_view, request, machine),
-            page_request.parameters,
-            may_write=permit.why_denied_within(AccessRole.WRITE, machine.name) is None,
+            page = ConsolePage(
+                partial(self._past.call, machine.name, page_request.at),
+                page_request.parameters,
+                machine_name=machine.name,
+                ask_group=lambda name, /, *args, **kwargs: self._past.call(
+                    name, page_request.at, *args, **kwargs
+                ),
+            )
+            return machine, page_request, page
+        return machine, page_request, self._current_page(request, machine, page_request.parameters)
+
+    def _current_page(
+        self, request: web.Request, machine: TargetMachine, parameters: Mapping[str, str]
+    ) -> ConsolePage:
+        return ConsolePage(
+            partial(_run_for_view, request, machine, _QUERY_SECONDS),
+            parameters,
+            may_write=request[PERMIT].why_denied_within(AccessRole.WRITE, machine.name) is None,
             replica=self._machines.replica(machine.name),
+            machine_name=machine.name,
+            ask_group=partial(self._query_attached, request),
+            record_groups=self._record_groups,
         )
-        return machine, page_request, page
+
+    async def _query_attached(
+        self, request: web.Request, name: str, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any
+    ) -> Any:
+        """Query an attached group with the visitor's roles. Raises `CallFailed` for every kind of failure."""
+        try:
+            group = self._machines.find(request, name=name)
+            return await _run_for_view(request, group, _ATTACHED_QUERY_SECONDS, method, *args, **kwargs)
+        except (HttpRefused, *CALL_FAILURES) as error:
+            refusal = error.refusal if isinstance(error, CallError) else Refusal(str(error))
+            raise CallFailed(method.call.where, refusal) from None
+
+    async def _record_groups(self) -> list[RecordGroupStatus]:
+        return known_record_groups((await self._poller.statuses()).values())
 
     async def _fill(
         self,
@@ -276,10 +311,16 @@ class MachinePages:
 
 
 async def _run_for_view(
-    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any
+    request: web.Request,
+    machine: TargetMachine,
+    seconds: float,
+    method: Method[..., ..., Any],
+    /,
+    *args: Any,
+    **kwargs: Any,
 ) -> Any:
     arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
-    return await dispatch(request, machine, CallOptions(_QUERY_SECONDS), method, arguments)
+    return await dispatch(request, machine, CallOptions(seconds), method, arguments)
 
 
 @cache

@@ -8,11 +8,13 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from itertools import islice
 from typing import Any, Final, Literal, ParamSpec, TypeVar
 
 import msgspec
 
+from raftlog.admin.values import RecordGroupStatus
 from raftlog.machine.calls import fields_of, is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
@@ -86,8 +88,18 @@ class ConsolePage:
         *,
         may_write: bool = False,
         replica: StateMachine | None = None,
+        machine_name: str = "",
+        ask_group: Callable[..., Awaitable[Any]] | None = None,
+        record_groups: Callable[[], Awaitable[Sequence[RecordGroupStatus]]] | None = None,
     ) -> None:
-        """Create an empty page. `ask` runs a query, and has the signature of `Client.call`."""
+        """Create an empty page. `ask` runs a query, and has the signature of `Client.call`.
+
+        `ask_group` also takes the name of an attached group, as its first argument.
+        """
+        self.machine_name = machine_name
+        """The name of the page's state machine."""
+        self._ask_group = ask_group
+        self._record_groups = record_groups
         self._ask = ask
         self._parameters = parameters
         self.may_write = may_write
@@ -117,10 +129,29 @@ class ConsolePage:
         Example:
             stock = await page.call(Shop.stock)
         """
+        return await self.call_group(0, query, *args, **kwargs)
+
+    async def call_group(
+        self, group: int, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
+        """Run a query in the attached group with this number, or for 0 in the state machine itself.
+
+        Raises:
+            CallFailed: the attached group does not exist, or has not responded within a few seconds.
+        """
         if not is_query(query):
             raise TypeError(f"{query.call.where} is a command: a view offers it with page.action")
-        value: R = await self._ask(query, *args, **kwargs)
+        ask = self._ask
+        if group:
+            assert self._ask_group is not None, "this page cannot reach attached groups"
+            ask = partial(self._ask_group, f"{self.machine_name}.{group}")
+        value: R = await ask(query, *args, **kwargs)
         return value
+
+    async def record_groups(self) -> dict[str, RecordGroupStatus]:
+        """Return the state machine's record groups by name, as in `raftlog status`. A page of the past has none."""
+        known = () if self._record_groups is None else await self._record_groups()
+        return {group.name: group for group in known if group.machine == self.machine_name}
 
     def get(self, name: str) -> str | None:
         """Return a page parameter that a `link` or `field` has set, or None."""

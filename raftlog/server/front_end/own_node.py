@@ -9,6 +9,7 @@ from typing import Any, Never, ParamSpec, TypeVar
 
 import msgspec
 
+from raftlog.admin.values import RecordGroupStatus
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.group_list import NO_GROUPS
@@ -339,6 +340,10 @@ class OwnNode:
         if batch.is_gone:
             raise Compacted(start, batch.end)
         return batch.rows, batch.end
+
+    def report_record_groups(self, statuses: Sequence[RecordGroupStatus]) -> None:
+        """Replace what `raftlog status`, the metrics and the console show about this state machine's record groups."""
+        self._context.record_groups[self.machine_id] = statuses
 
     def set_gauge(self, name: str, text: str, label: str, values: Mapping[str, float]) -> None:
         """Export a gauge, whose name gets the prefix `raftlog_`. `values` maps each value of `label` to a sample.

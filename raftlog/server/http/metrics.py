@@ -22,7 +22,7 @@ from prometheus_client.metrics_core import (
 from prometheus_client.registry import Collector
 
 from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.values import ArchiveStatus
+from raftlog.admin.values import ArchiveStatus, RecordGroupStatus
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.split import Split
@@ -75,6 +75,7 @@ class ServerMetrics:
     placement: PlacementStatus | None = None
     """Only the leader of group 0 has a placement status."""
     splits: Sequence[Split] = ()
+    record_groups: Sequence[RecordGroupStatus] = ()
 
 
 Labelled: TypeAlias = Mapping[Any, float]
@@ -190,6 +191,34 @@ _HANDLER_GAUGES: Sequence[tuple[str, str, Callable[[HandlerStatus], float]]] = (
     ),
 )
 
+_RECORD_GROUP_GAUGES: Sequence[tuple[str, str, Callable[[RecordGroupStatus], float | None]]] = (
+    (
+        "record_group_partitions",
+        "Partitions of spread topics in a record group.",
+        lambda group: group.partitions,
+    ),
+    (
+        "record_group_bytes",
+        "Bytes of records in this node's replica of a record group.",
+        lambda group: group.bytes,
+    ),
+    (
+        "record_group_undelivered",
+        "Instructions that a record group has not confirmed.",
+        lambda group: group.undelivered,
+    ),
+    (
+        "record_group_undelivered_seconds",
+        "Seconds since this node first saw a record group's oldest unconfirmed instruction.",
+        lambda group: group.undelivered_seconds,
+    ),
+    (
+        "record_group_leaderless_seconds",
+        "For how long a record group has had no announced leader.",
+        lambda group: group.leaderless_seconds,
+    ),
+)
+
 _PLACEMENT_GAUGES: Sequence[tuple[str, str, tuple[str, ...], Callable[[PlacementStatus], Labelled]]] = (
     (
         "placement_paused",
@@ -258,6 +287,11 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _gauge(
         "split_stalled", text, ("name",), {key: bool(split.problem) for key, split in splits.items()}
     )
+    for name, text, of_record_group in _RECORD_GROUP_GAUGES:
+        samples = {(group.name,): of_record_group(group) for group in server.record_groups}
+        yield _gauge(
+            name, text, ("name",), {key: sample for key, sample in samples.items() if sample is not None}
+        )
     # Metrics of each archive.
     text = "Seconds of acknowledged commands that an archive may lack; it grows while no archiver runs."
     archives = {(f"{archive.archive:016x}", archive.place): archive for archive in server.archives}

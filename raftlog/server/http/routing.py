@@ -233,8 +233,12 @@ class HttpMachines:
         ]
         return node.replica(groups[0]).applier.machine if groups else None
 
-    def find(self, request: web.Request, match: Match = match_any, description: str = "") -> TargetMachine:
+    def find(
+        self, request: web.Request, match: Match = match_any, description: str = "", *, name: str = ""
+    ) -> TargetMachine:
         """Return the state machine that the request names, or else the one whose class matches, by default the first.
+
+        `name` replaces the name in the request.
 
         Raises:
             HttpRefused: none matches (404), several match (400), or the node is not ready (503).
@@ -242,7 +246,7 @@ class HttpMachines:
         if (dispatcher := self._dispatcher()) is None:
             raise HttpRefused(503, STILL_STARTING)
         try:
-            machine = find_machine(dispatcher.node, machine_named_in(request), match, description)
+            machine = find_machine(dispatcher.node, name or machine_named_in(request), match, description)
         except UnclearMachine as error:
             raise HttpRefused(400, f"{error}, as in {PREFIX}NAME{request.path}") from None
         except NoSuchMachine as error:

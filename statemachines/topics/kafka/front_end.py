@@ -26,6 +26,7 @@ from statemachines.topics.kafka.transaction_requests import TransactionAdmin, Tr
 from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.machine import Topics
 from statemachines.topics.spread.locator import class_of
+from statemachines.topics.spread.monitor import RecordGroupMonitor
 from statemachines.topics.spread.record_group import RecordGroup
 
 _AWAY_SECONDS = 2.0
@@ -103,6 +104,7 @@ class FrontEnd:
             tasks.create_task(self._disconnect_when_cut_off())
             tasks.create_task(self._routing.courier.run())
             tasks.create_task(self._routing.leadership.run(self._notifier.notify))
+            tasks.create_task(RecordGroupMonitor(self._node).run())
             await self._maintain()
 
     async def _disconnect_when_cut_off(self) -> None:

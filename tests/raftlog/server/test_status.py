@@ -1,6 +1,6 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
-from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress
+from raftlog.admin.values import ArchiveGap, ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import Boot, ClusterId, EntryId, GroupId, NodeId
@@ -73,6 +73,18 @@ NODE = NodeStatus(
             shard=1,
             shards=2,
             is_first=True,
+        ),
+    ),
+    record_groups=(
+        RecordGroupStatus(
+            name="topics.1",
+            leader="n1",
+            nodes=("n1",),
+            partitions=1,
+            bytes=2,
+            undelivered=3,
+            undelivered_seconds=4.0,
+            leaderless_seconds=5.0,
         ),
     ),
     splits=(SplitStatus(name="counter", state="running"),),

@@ -44,7 +44,7 @@ function showTabs(state, machine) {
   showOptions("#shard", [whole, ...shards]);
   if ($("#shard").value !== machine) $("#shard").value = machine;
   $("#shard-choice").hidden = shards.length === 0;
-  if (shards.length && machine === whole) $("#entries-section").hidden = true; // each shard has its own log
+  if (shards.length && !state.names.includes(machine)) $("#entries-section").hidden = true; // each shard has its own log
   showAll($("nav"), tabs, ({ name, current }) => make("a", { href: `#/${name}`, ariaCurrent: current ? "page" : null }, name || "Cluster"), true);
   showOptions("#entries-machine", state.names);
   $("#entries-choice").hidden = Boolean(machine) || state.names.length < 2;

@@ -268,6 +268,16 @@ groups:
           summary: "The split of {{ $labels.name }} in {{ $labels.job }} makes no progress."
           description: "`raftlog status` says what the split waits for; see `raftlog docs splitting`."
 
+      - alert: RaftlogRecordGroupStalled
+        expr: >-
+          max by (job, name) (raftlog_record_group_undelivered_seconds) > 60
+          or max by (job, name) (raftlog_record_group_leaderless_seconds) > 60
+        labels:
+          severity: warning
+        annotations:
+          summary: "The record group {{ $labels.name }} of {{ $labels.job }} lacks its instructions or a leader."
+          description: "Kafka clients wait for its partitions. `raftlog status` says what to check; see `raftlog docs spreading`."
+
       - alert: RaftlogInternalErrors
         expr: sum by (job, instance) (increase(raftlog_internal_errors_total[15m])) > 0
         labels:

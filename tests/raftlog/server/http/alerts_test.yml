@@ -220,6 +220,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftlogShortOfReplicas"}', value: 1}
 
+  - name: one record group lacks instructions, a second lacks a leader, and a third is only busy
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_record_group_undelivered_seconds{job="raftlog", instance="n1", name="topics.1"}', values: '0+60x3'}
+      - {series: 'raftlog_record_group_leaderless_seconds{job="raftlog", instance="n1", name="topics.2"}', values: '0+60x3'}
+      - {series: 'raftlog_record_group_undelivered_seconds{job="raftlog", instance="n1", name="topics.3"}', values: '2x3'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="RaftlogRecordGroupStalled"}', value: 2}
+
   - name: a split fails again and again
     interval: 1m
     input_series:

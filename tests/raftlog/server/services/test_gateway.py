@@ -50,6 +50,7 @@ def own_node_at(world, host, group):
         dispatcher=Dispatcher(host.node, gateway=gateway),
         front_end_warnings={},
         front_end_gauges={},
+        record_groups={},
         log=lambda text, **fields: world.note(host.name, text, fields),
     )
     return OwnNode(context, lambda: host.node, None, group)
