@@ -9,7 +9,7 @@ The public API, by task:
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
   `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
   `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
-  Back up attached groups: `HasCheckpoints`, `CheckpointAt`.
+  Back up attached groups: `HasCheckpoints`, `CheckpointAt`, `HasAttachedGroups`, `AttachedMatch`.
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
@@ -57,11 +57,13 @@ from raftlog.machine.handler import Delivery, handler
 from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
 from raftlog.machine.method import Method, command, query
 from raftlog.machine.protocols import (
+    AttachedMatch,
     BindsToSessions,
     CheckpointAt,
     ComparedInParts,
     ExplainsCommands,
     FollowsVersion,
+    HasAttachedGroups,
     HasCheckpoints,
     HasQuota,
     KeepsFiles,
@@ -196,6 +198,7 @@ __all__ = [
     "AnswerLater",
     "Archive",
     "ArchiveError",
+    "AttachedMatch",
     "BadCommand",
     "BindsToSessions",
     "BlockingCalls",
@@ -223,6 +226,7 @@ __all__ = [
     "FrontEndNode",
     "FrontEndRoute",
     "GroupInfo",
+    "HasAttachedGroups",
     "HasCheckpoints",
     "HasQuota",
     "HistoryChanged",

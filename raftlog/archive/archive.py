@@ -51,7 +51,7 @@ When: TypeAlias = datetime | str | Moment
 MachineRef: TypeAlias = type[StateMachine] | str
 """A state machine, given by its name or by the class to replay it with. An empty name means the only one.
 
-A name such as `carts.3` selects one shard.
+A name such as `carts.3` selects one shard or attached group.
 """
 
 
@@ -152,6 +152,8 @@ class Archive:
     ) -> Iterator[PastCommand]:
         """Yield the commands between two moments in time order, of one state machine or of all.
 
+        The commands of a state machine include those of its attached groups.
+
         Args:
             start: the first moment. None starts as early as the entries lead to `until` without a gap.
             method: yield only commands of this method.
@@ -168,6 +170,7 @@ class Archive:
         end = self.last_moment(until)
         is_single_machine = bool(machine or name)
         chosen = self._choose(end, machine, name, start) if is_single_machine else self.history.at(end)
+        chosen += [group for history in chosen for group in history.attached if group.catalog.snapshots]
         with ExitStack() as stack:
             lists: list[Iterator[PastCommand]] = []
             for history in (
@@ -366,6 +369,7 @@ class Archive:
                     machine_class,
                 )
                 classes.append(machine_class)
+            cut.check_undo(differences)
             cut.announce_undo(differences)
             write_cut(cut, Path(file), classes if cut.replaced else self._given_classes, replace=replace)
             restored |= {
@@ -419,7 +423,9 @@ class Archive:
         self, chosen: Sequence[MachineHistory], machine: MachineRef
     ) -> Iterator[MachineHistory]:
         """Yield the removed state machines whose names were reused by the chosen state machines."""
-        is_one_shard = len(chosen) == 1 and chosen[0].is_shard and chosen[0].shards > 1
+        is_one_shard = (
+            len(chosen) == 1 and chosen[0].is_shard and (chosen[0].shards > 1 or chosen[0].is_attached)
+        )
         name_of = attrgetter("name" if is_one_shard else "machine_name")
         later = {name_of(history): history.first_group for history in chosen}
         for history in self.history.machines.values():

@@ -187,6 +187,37 @@ class HasCheckpoints(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AttachedMatch:
+    """How a state of an attached group relates to a state of its home. The texts are shown to operators."""
+
+    lead: int = 0
+    """Positive if the group has followed decisions that the home lacks, and negative if it has yet to follow some."""
+    may_lack_data: bool = False
+    """Whether the home relies on data that only a later state of the group is sure to have."""
+    dangling: frozenset[str] = frozenset()
+    """The home's references beyond the group's data, which may also have dangled in the running cluster."""
+    missing: frozenset[str] = frozenset()
+    """The parts of the state that the home assigns to the group, and that the group lacks."""
+
+
+@runtime_checkable
+class HasAttachedGroups(Protocol):
+    """A home whose attached groups follow its decisions, so that a restore from an archive must match their states."""
+
+    def attached_numbers(self) -> list[int]:
+        """Return the numbers of the attached groups that this state knows."""
+        ...
+
+    def summarize_attached(self, group: Any) -> object:
+        """Return a small copy of what `match_attached` needs from an attached group's state machine."""
+        ...
+
+    def match_attached(self, number: int, summary: Any) -> AttachedMatch:
+        """Compare this state with an attached group. The summary is None if that group begins empty."""
+        ...
+
+
 @runtime_checkable
 class WithholdsEvents(Protocol):
     """A state machine that keeps some of its earlier events from subscribers, such as those with erased data.

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog import CheckpointAt, Context, Machine, SharedFile, command, query
+from raftlog import AttachedMatch, CheckpointAt, Context, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch
@@ -43,7 +43,9 @@ from statemachines.topics.settings import (
     validate_spread_settings,
 )
 from statemachines.topics.spread.instructions import Delivery, Ends, Receipt
-from statemachines.topics.spread.outboxes import Leader, Outboxes, RecordGroupView, SavedOutboxes
+from statemachines.topics.spread.matching import Summary, match_record_group
+from statemachines.topics.spread.outboxes import Leader, Outbox, Outboxes, RecordGroupView, SavedOutboxes
+from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.store import TopicStore
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import (
@@ -749,6 +751,16 @@ class Topics(Machine):
 
     def last_checkpoint(self) -> CheckpointAt:
         return self._outboxes.checkpoint
+
+    def attached_numbers(self) -> list[int]:
+        return sorted(self._outboxes.by_log)
+
+    def summarize_attached(self, group: RecordGroup) -> Summary:
+        return Summary(group.receipt().applied, group.ends())
+
+    def match_attached(self, number: int, summary: Summary | None) -> AttachedMatch:
+        outbox = self._outboxes.by_log.get(number) or Outbox()
+        return match_record_group(number, summary, outbox, self._topics, self._groups)
 
     def capture(self) -> snapshot.View:
         brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())

@@ -116,6 +116,11 @@ def _begin(
     names = dict.fromkeys(map(public_name, (listed.first_name, *(group.name for group in listed.groups))))
     if name not in names:
         raise BackupRefused(f"the backup has no state machine {name!r}; it has: {', '.join(names)}")
+    if listed.attached_to(name):
+        raise BackupRefused(
+            f"{name} has attached groups, so it cannot be sharded: restore it without --shards, and then attach more "
+            "groups, as `raftlog topics spread` does"
+        )
     if (running := running_split(listed.splits, name)) is not None:
         if running.seals:
             raise BackupRefused(

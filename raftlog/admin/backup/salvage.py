@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog import __version__
+from raftlog.admin.backup.checkpoints import uncut_warnings
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, initial_log
 from raftlog.admin.backup.reader import BackupContents, BackupReader
@@ -212,7 +213,8 @@ async def salvage(
         clock: generates the snapshot ids and dates the backup.
         replace: overwrite the file if it exists.
         on_entry: called with the index of each applied entry.
-        on_warning: called if a command now has another outcome than the node has recorded.
+        on_warning: called if a command now has another outcome than the node has recorded, and for each state
+            machine whose attached groups may not match it.
         failpoints: this process's failpoints.
 
     Raises:
@@ -327,6 +329,8 @@ async def salvage(
             else:
                 await write(*best.get(group, empty_group), make)
         writer.commit()
+    for warning in uncut_warnings(listed):
+        on_warning(warning)
     return tuple(written)
 
 

@@ -2,7 +2,7 @@
 
 Log times come from the clocks of different leaders, so states at the same time may be inconsistent. The classes of
 linked state machines say whether two states match (`Machine.consistency_check`), and the state that is ahead is
-moved back until they do.
+moved back until they do. Attached groups are moved to match their home (`attached_cut`).
 
 During a split, group 0's list decides whether a parent or its children have the keys (`raftlog.admin.backup.splits`).
 """
@@ -12,17 +12,20 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
+from raftlog.admin.backup.checkpoints import attached_groups, uncut_warning
 from raftlog.admin.backup.splits import required_entry
 from raftlog.archive.errors import ArchiveError, NotArchived
 from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.moments import LATEST, Moment, time_text
+from raftlog.archive.reading.attached_cut import AttachedState, locate_attached, locate_home
 from raftlog.archive.reading.bisection import Bisection
-from raftlog.archive.reading.history import History, MachineHistory
+from raftlog.archive.reading.history import MAX_SKEW, History, MachineHistory
 from raftlog.archive.reading.past import Past
 from raftlog.core.group_list import GroupList, ListedGroup, shard_name
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.event import Position
+from raftlog.machine.protocols import HasAttachedGroups
 
 T = TypeVar("T")
 
@@ -54,6 +57,12 @@ class ConsistentCut:
         """The parents whose children have the keys, and whose own states are not needed."""
         self.empty: list[ListedGroup] = []
         """The cluster's state machines that are not in the archive, and therefore start empty."""
+        self._starts: dict[GroupId, Position] = {}
+        """The position of each group at the moment, before any move."""
+        self._attached: dict[GroupId, list[AttachedState]] = {}
+        """The states of each home's attached groups."""
+        self._missing: dict[GroupId, set[str]] = {}
+        """What the attached groups of each home lack before any command is taken out."""
 
     def open(self) -> None:
         """Rebuild each state machine at the moment, and adjust the states until they are consistent."""
@@ -66,6 +75,7 @@ class ConsistentCut:
                 f"the cluster had no entry yet at {self._moment}: the archive begins at {start}"
             )
         self._follow_list()
+        self._match_homes()
         # Resolve one inconsistent pair at a time: move the state that is ahead back or, if that state is fixed,
         # move the other forward. A pair that cannot be resolved gets a warning.
         unresolved: set[tuple[str, str]] = set()
@@ -87,6 +97,8 @@ class ConsistentCut:
                     "connectors handle that"
                 )
             self._follow_list()
+            self._match_homes()
+        self._report_mismatches()
         if self._anchor not in (None, *self.pasts, *self._replaced_anchor()):
             raise NotArchived(
                 f"by the first state machine's clock, the state machine of {self._moment} did not exist: "
@@ -125,6 +137,32 @@ class ConsistentCut:
             self._follow_list()
         return result
 
+    def check_undo(self, groups: Container[GroupId]) -> None:
+        """Warn if commands were taken out of a home or its attached groups, and reject an undo that loses their data.
+
+        Each log is replayed alone, so an attached group still follows a decision that was taken out of its home.
+        """
+        for group, states in self._attached.items():
+            attached = attached_groups(self.listed, group)
+            if group not in self.pasts or not any(each in groups for each in (group, *attached.values())):
+                continue
+            home, name = self.pasts[group], self.listed.name_of(group)
+            for state in states:
+                if state.is_listed and state.number not in attached:
+                    current = AttachedState(state.number)
+                elif state.is_listed and (past := self.pasts.get(attached[state.number])):
+                    current = AttachedState.of(home, past)
+                else:
+                    current = state
+                if lost := current.match(home).missing - self._missing[group]:
+                    raise ArchiveError(
+                        f"without these commands, {min(lost)} would be empty, because {shard_name(name, state.number)} "
+                        "has its own log, which cannot follow the change: restore a moment before the commands"
+                    )
+            self._history.warn_once(
+                uncut_warning(f"commands are undone in one log of {name}, and not in its others")
+            )
+
     def announce_undo(self, groups: Container[GroupId]) -> None:
         """Tell the state machines that commands were taken out of these groups (`Machine.after_undo`)."""
         undone = {self.name_of(past.history) for group, past in self.pasts.items() if group in groups}
@@ -158,6 +196,7 @@ class ConsistentCut:
         position = machine.locate(moment)
         if machine.group != META_GROUP and machine.end is not None:
             position = min(position, machine.end)
+        self._starts[machine.group] = position
         past = self.open_at(machine, position)
         if machine.is_shard and machine.group != self._anchor and not _has_hooks(past.machine_class):
             self.unopened[machine.group] = machine, position
@@ -230,6 +269,89 @@ class ConsistentCut:
                     "snapshot of it"
                 )
 
+    def _match_homes(self) -> None:
+        """Match each home with its attached groups. Group 0 comes first, because moving it may change the list."""
+        self._attached = {}
+        for group in sorted(self.pasts):
+            if group in self.pasts and isinstance(self.pasts[group].state, HasAttachedGroups):
+                if states := self._match_home(group):
+                    self._attached[group] = states
+                if self._anchor in attached_groups(self.listed, group).values():
+                    self._fixed.add(group)
+
+    def _match_home(self, group: GroupId) -> list[AttachedState]:
+        """Move the attached groups to their home, and the home to those groups that cannot get there."""
+        visited, time = {self.pasts[group].position}, self.pasts[group].log_time
+        while True:
+            home = self.pasts[group]
+            states = list(self._locate_attached(home))
+            for state in () if group in self._fixed else sorted(states, key=lambda state: not state.is_fixed):
+                position = locate_home(home, state, self.open_at)
+                if position is None or position in visited:
+                    continue
+                # Beyond this distance, the writes in all other groups matter more than one group's transactions.
+                moved_to = (
+                    home.history.entry(position.index).log_time
+                    if position < home.position
+                    else home.history.time_at(position)
+                )
+                if state.is_fixed or abs(time - moved_to) <= MAX_SKEW:
+                    if not state.is_fixed:
+                        self._history.warn_once(
+                            f"{home.history.name} and its groups are moved to {time_text(moved_to)}, to match what the "
+                            f"archive has of {shard_name(home.history.name, state.number)}"
+                        )
+                    visited.add(position)
+                    self._move(home.history, position)
+                    self._follow_list()
+                    break
+            else:
+                return states
+
+    def _locate_attached(self, home: Past[Any]) -> Iterator[AttachedState]:
+        attached = attached_groups(self.listed, home.history.group)
+        for number in sorted({*attached, *home.state.attached_numbers()}):
+            if (group := attached.get(number)) is None:
+                yield AttachedState(number, is_listed=False)
+            elif group in self.pasts:
+                yield AttachedState.of(home, self.pasts[group])._replace(is_fixed=True)
+            elif group in self.unopened:
+                history = self._history.machines[group]
+                state = locate_attached(home, history, self._starts[group], self.open_at)
+                self.unopened[group] = history, state.position
+                yield state
+            else:
+                yield AttachedState(number)
+
+    def _report_mismatches(self) -> None:
+        """Warn of each attached group that does not match its home in the end."""
+        warn = self._history.warn_once
+        for group, states in self._attached.items():
+            home = self.pasts[group]
+            self._missing[group] = {part for state in states for part in state.match(home).missing}
+            for state in states:
+                name, dangling = shard_name(home.history.name, state.number), state.match(home).dangling
+                if not state.is_listed:
+                    warn(
+                        uncut_warning(
+                            f"{name} is in use, but was not added yet by the first state machine's log"
+                        )
+                    )
+                elif not state.is_consistent(home):
+                    warn(
+                        uncut_warning(f"the archive has no state of {name} that matches {home.history.name}")
+                    )
+                elif dangling:
+                    more = f", and {len(dangling) - 1:,} more" if len(dangling) > 1 else ""
+                    warn(
+                        f"the restored cluster lowers what exceeds the data in {name}: {min(dangling)}{more}"
+                    )
+        for listed in self.empty:
+            if any(group.id in self._starts for group in self.listed.attached_to(listed.name)):
+                warn(
+                    f"{listed.name} begins empty, so the restored cluster discards the data of its attached groups"
+                )
+
     def _replaced_anchor(self) -> list[GroupId]:
         """Return the group of the moment's command if it is a parent that was sealed before that command."""
         entry = 0 if self._moment.command is None else self._moment.command.entry
@@ -273,9 +395,12 @@ class ConsistentCut:
             and ahead.log_time - machine.entry(change.index).log_time > MAX_LATEST_REWIND
         ):
             return False
-        self.pasts.pop(machine.group).close()
-        self.pasts[machine.group] = self.open_at(machine, change).__enter__()
+        self._move(machine, change)
         return True
+
+    def _move(self, machine: MachineHistory, position: Position) -> None:
+        self.pasts.pop(machine.group).close()
+        self.pasts[machine.group] = self.open_at(machine, position).__enter__()
 
     def _advance(self, behind: Past[Any], pair: tuple[str, str]) -> bool:
         """Replay a state forward until it has everything that its linked partner received from it.

@@ -34,7 +34,7 @@ from raftlog.machine.event import Position
 from raftlog.machine.naming import default_name
 
 _SHOWN_SPANS = 3
-_MAX_SKEW: Micros = 10_000_000
+MAX_SKEW: Micros = 10_000_000
 """How far a group's archived log may trail the other groups without a warning."""
 
 
@@ -120,7 +120,7 @@ class History:
             self._on_note(text)
 
     def at(self, moment: Moment) -> list["MachineHistory"]:
-        """Return one state machine per name, with all its present and former shards.
+        """Return one state machine per name, with its attached groups, and all its present and former shards.
 
         For a name that was reused, return the state machine that had the name at the moment, or else the last one.
         """
@@ -157,10 +157,20 @@ class History:
         Without any of these, the archive must have exactly one state machine. The list has one element for a name
         such as `carts.3`, and for a state machine that is not sharded. After a split, the result has the groups that
         had the keys at the moment, unless the name has a layout, as in `carts~4.3`.
+
+        An attached group has another class than its home, so only its own name selects it.
         """
         if not (name or kind) and moment.command is not None:
             name = self.resolve(moment.command).machine
         by_name = self._shards_by_name(moment)
+        attached = [
+            shard for shard in by_name.get(public_name(name.strip().lower()), ()) if shard.is_attached
+        ]
+        if attached and name != public_name(name):
+            return [_choose_attached(attached, name, kind)]
+        by_name = {
+            key: [shard for shard in shards if not shard.is_attached] for key, shards in by_name.items()
+        }
         # Only a shard with a snapshot knows the class.
         machines = [
             max(shards, key=lambda shard: (bool(shard.catalog.snapshots), shard.end is None))
@@ -262,6 +272,15 @@ class History:
         return self._times[moment]
 
 
+def _choose_attached(attached: Sequence["MachineHistory"], name: str, kind: str) -> "MachineHistory":
+    if (group := next((each for each in attached if each.has_name(name.strip().lower())), None)) is None:
+        known = " to ".join(dict.fromkeys((attached[0].name, attached[-1].name)))
+        raise NotArchived(f"the archive has no group {name!r}; it has {known}")
+    if kind and group.catalog.snapshots and kind not in group.served.classes:
+        raise NotArchived(f"{group.name} ran {group.served.classes[0]}, not {kind}")
+    return group
+
+
 def name_one_shard(shards: Sequence["MachineHistory"], reason: str) -> str:
     """Return the error message for a request that needs a single shard."""
     return (
@@ -304,7 +323,30 @@ class MachineHistory:
 
     @property
     def is_shard(self) -> bool:
+        """Whether the group is a shard or an attached group."""
         return self.name != without_shard(self.name)
+
+    @cached_property
+    def home(self) -> "MachineHistory | None":
+        """The state machine to which this group is attached, if any."""
+        if self.is_split or not self.shard or self.shards:
+            return None
+        # A group without a snapshot could also be a shard of a later state machine with the same name.
+        names = (self.machine_name, shard_name(self.machine_name, 0))
+        earlier = [
+            each for each in self.archive.machines.values() if each.group < self.group and each.name in names
+        ]
+        first = max(earlier, key=attrgetter("group"), default=None)
+        return None if first is None or first.is_shard else first
+
+    @property
+    def is_attached(self) -> bool:
+        return self.home is not None
+
+    @property
+    def attached(self) -> list["MachineHistory"]:
+        """The groups that were ever attached to this state machine."""
+        return [] if self.is_shard else [each for each in self.archive.machines.values() if each.home is self]
 
     @property
     def is_split(self) -> bool:
@@ -327,7 +369,9 @@ class MachineHistory:
         return name in (self.name, self.archive.lineage.layout_names.get(self.group))
 
     def has_command(self, command: CommandRef) -> bool:
-        """Return whether a command id names this group, or no group."""
+        """Return whether a command id names this group, or no group. An id without a name means the home."""
+        if self.is_attached and not command.machine:
+            return False
         return self.archive.resolve(command).machine in ("", self.name)
 
     @property
@@ -341,7 +385,9 @@ class MachineHistory:
 
     @property
     def first_group(self) -> GroupId:
-        """The group of the state machine's first shard, before any split."""
+        """The group of the state machine's first shard before any split, or of an attached group's home."""
+        if self.home is not None:
+            return self.home.group
         return self.archive.lineage.roots.get(self.group, GroupId(self.group - self.shard))
 
     @property
@@ -437,7 +483,7 @@ class MachineHistory:
         if mark.identity is None or mark.identity.format < PLACED_FORMAT or own.ended or own.left_out:
             return
         newest = max((group.complete_until for group in mark.groups.values()), default=0)
-        if newest - end > _MAX_SKEW:
+        if newest - end > MAX_SKEW:
             self.archive.warn_once(
                 f"{self.name} is archived only up to {time_text(end)}, although the archive reaches "
                 f"{time_text(newest)}: any later writes to {self.name} are missing"

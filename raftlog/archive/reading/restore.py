@@ -63,6 +63,7 @@ def write_cut(
                 executor.submit(asyncio.run, _write(writer, states[group], cut.listed, time)).result()
                 continue
             with cut.open_at(*cut.unopened[group]) as past:
+                past.cut_short()
                 if past.history.group != group:
                     _descend(past.applier, cut.listed, group)
                 executor.submit(

@@ -6,5 +6,6 @@ Record groups learn those decisions from numbered instructions. In code, the num
 
 - `instructions`: what the home sends. `outboxes`: the home's state. `record_group`: the receiving state machine.
 - `courier`: delivers instructions. `leadership`: the duties of a record group's leader. `locator`: finds partitions.
+- `matching`: finds consistent states in an archive.
 - `admission`: adds partitions to transactions at their first batch.
 """

@@ -80,7 +80,7 @@ async def running(*coroutines):
 
 
 @asynccontextmanager
-async def _front_ends(world, home):
+async def front_ends(world, home):
     """Run the duties of all nodes, and yield a copier once the record groups have announced their leaders."""
     copiers = [Copier(own_node_at(world, host, home)) for host in world.founders]
     leaderships = (RecordLeadership(each.node, each.courier).run(lambda place: None) for each in copiers)
@@ -98,19 +98,24 @@ async def spread_topics(world):
     """Yield a copier. The home is the cluster's first state machine if that is `Topics`, and otherwise group 1."""
     home = 0 if world.machine is Topics else await add_machine(world, "topics", Topics)
     await add_attached(world, "topics", RecordGroup, 3, replicas=2)
-    async with _front_ends(world, home) as copier:
+    async with front_ends(world, home) as copier:
         for topic, partitions in (("out", 2), ("in", 1)):
             await copier.call(0, Topics.create, topic, partitions, {})
             await copier.courier.wait_for(topic)
         yield copier
 
 
-async def copied_in(file, first_machine, *, is_cut=True):
-    """Restore a backup, check that its transactions are whole and that it serves, and return their number."""
+async def start_restored(file, first_machine):
     world = await restored(file, 1, machine=first_machine)
     await world.start()
     await wait_for_leader(world, among=world.founders)
-    async with _front_ends(world, int(first_machine is not Topics)) as copier:
+    return world
+
+
+async def copied_in(file, first_machine, *, is_cut=True):
+    """Restore a backup, check that its transactions are whole and that it serves, and return their number."""
+    world = await start_restored(file, first_machine)
+    async with front_ends(world, int(first_machine is not Topics)) as copier:
         (commit,) = await copier.call(0, Topics.committed, "readers")
         (read,) = await copier.call(INPUT, RecordGroup.read, [Part("in", 0, 0, 0)], 0)
         copied, offset = map(int, commit.committed.metadata.split())

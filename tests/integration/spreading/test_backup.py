@@ -5,11 +5,17 @@ import asyncio
 import pytest
 
 from raftlog.admin.backup.online import BackupOptions
+from raftlog.admin.backup.salvage import salvage
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.node.snapshots.schedule import KEPT_SNAPSHOTS
+from raftlog.testing.loop import run
+from raftlog.util.clock import SystemClock
 from statemachines.topics import Topics
+from statemachines.topics.spread.record_group import RecordGroup
+from tests.integration.splitting.test_restore import copy_directory
 from tests.integration.spreading.copier import copied_in, running, spread_topics
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.admin.backup.test_salvage import offline_node_of
 from tests.support.cluster import cluster_test, run_cluster
 from tests.support.placement import hosts_of
 from tests.support.tally import Tally
@@ -79,3 +85,29 @@ async def test_a_backup_of_the_latest_snapshots_warns_and_its_topics_serve(world
         await back_up_to(nodes, tmp_path / "backup", BackupOptions(latest=True))
     assert ["no consistent cut" in note for note in nodes.notes] == [True]
     assert await copied_in(tmp_path / "backup", Topics, is_cut=False) == 6
+
+
+def test_a_salvage_that_loses_a_record_group_warns_and_its_topics_serve(tmp_path):
+    folder, file, warnings = tmp_path / "node", tmp_path / "backup", []
+
+    async def scenario(world):
+        async with spread_topics(world) as copier:
+            await copier.run(2)
+        await copy_directory(next(host for host in world.hosts if host not in hosts_of(world, 3)), folder)
+
+    async def write():
+        await salvage(
+            folder,
+            await offline_node_of(folder),
+            file,
+            machine=Topics,
+            load_machine=lambda group: RecordGroup,
+            accept_loss=["topics"],
+            clock=SystemClock(),
+            on_warning=warnings.append,
+        )
+
+    run_cluster(scenario, machine=Topics)
+    asyncio.run(write())
+    assert ["no consistent cut" in warning for warning in warnings] == [True]
+    assert run(copied_in(file, Topics, is_cut=False), seed=1) == 2
