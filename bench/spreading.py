@@ -34,7 +34,7 @@ from raftlog.admin.machines import attach_groups
 from raftlog.admin.members import Members
 from raftlog.machine.naming import spec_of_class
 from statemachines.topics import Topics
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 _TOPIC = "load"
 _VALUE = Random(0).randbytes(1000)

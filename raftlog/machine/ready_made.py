@@ -90,7 +90,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             has_restoring_offsets next_instructions record_groups reset_offsets
         """,
     },
-    "statemachines.topics.spread.record_group": {
+    "statemachines.topics.record_group": {
         (0, 4): """
             append compact delete_records ends expire follow has_expired is_admitted is_compacting latest
             marked_since offset_since partition_sizes partition_views producers read read_committed receipt

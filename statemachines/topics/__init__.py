@@ -7,7 +7,7 @@
 - `fetch`, `isolation`: reading records. `compaction`: log compaction. `snapshot`: the snapshot format.
 - `settings`, `errors`, `roles`: topic configs, Kafka's error codes, and access control.
 - `kafka`: the front end that speaks Kafka's wire protocol.
-- `spread`: topics whose partitions are in further Raft groups.
+- `outboxes`, `instructions`, `record_group`, `cut_matching`: the state of spread topics. `spread`: the nodes' part.
 - `links`: connectors between topics and other state machines.
 - `cli`, `console`, `console_*`: the `raftlog topics` command and the console pages.
 """

@@ -19,9 +19,9 @@ from statemachines.topics.errors import TopicsError
 from statemachines.topics.links.cli import fill, follow, list_links, unlink
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, PartitionView, TopicView
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import DEFAULTS, PARTITIONS_VARIABLE, split_list
 from statemachines.topics.spread.cli import spread
-from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.transactions import TopicPartition, Transaction
 
 MACHINE = "statemachines.topics:Topics"

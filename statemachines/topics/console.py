@@ -23,7 +23,7 @@ from statemachines.topics.isolation import committed_batches
 from statemachines.topics.links.messages import StoredRecord, decode_batch
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Commit, PartitionView, Read, TopicView
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 _ROWS = 100
 _RECORDS = 20

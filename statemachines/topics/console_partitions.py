@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from raftlog import CallFailed, ConsolePage
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, PartitionView, Read, TopicView
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.locator import class_of
-from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.transactions import TopicPartition
 
 UNKNOWN = "unknown"

@@ -20,8 +20,10 @@ from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch
 from statemachines.topics.consumer_groups import Committed, Group, Joining, Phase, Reader, Standing
+from statemachines.topics.cut_matching import Summary, match_record_group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
+from statemachines.topics.instructions import Delivery, Ends, Receipt
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.messages import (
     Broker,
@@ -33,7 +35,9 @@ from statemachines.topics.messages import (
     TopicView,
     Waits,
 )
+from statemachines.topics.outboxes import Leader, Outbox, Outboxes, RecordGroupView, SavedOutboxes
 from statemachines.topics.partition import Partition
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import (
     KAFKA_DEFAULTS_LEVEL,
     SPREAD,
@@ -42,10 +46,6 @@ from statemachines.topics.settings import (
     validate_setting,
     validate_spread_settings,
 )
-from statemachines.topics.spread.instructions import Delivery, Ends, Receipt
-from statemachines.topics.spread.matching import Summary, match_record_group
-from statemachines.topics.spread.outboxes import Leader, Outbox, Outboxes, RecordGroupView, SavedOutboxes
-from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.store import TopicStore
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import (

@@ -8,7 +8,7 @@ from typing import Any
 
 from statemachines.topics.link_state import EventsLink, Link
 from statemachines.topics.machine import Topics
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 GROUP = "group:"
 """The prefix of a consumer group in a role, as in `write:topics/group:billing`. Topic names have no colons."""

@@ -12,12 +12,12 @@ import msgspec
 
 from raftlog import SharedFile
 from statemachines.topics.consumer_groups import Group
+from statemachines.topics.instructions import Inbox
 from statemachines.topics.link_state import SavedLinks
 from statemachines.topics.messages import Broker
+from statemachines.topics.outboxes import SavedOutboxes
 from statemachines.topics.partition import PartitionState
 from statemachines.topics.segments import Extent, Segment
-from statemachines.topics.spread.instructions import Inbox
-from statemachines.topics.spread.outboxes import SavedOutboxes
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import Transaction
 

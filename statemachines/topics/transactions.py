@@ -15,7 +15,7 @@ from statemachines.topics.batch import Batch, encode_marker
 from statemachines.topics.consumer_groups import Committed, Group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
-from statemachines.topics.spread.outboxes import Outboxes, group_subject, transaction_subject
+from statemachines.topics.outboxes import Outboxes, group_subject, transaction_subject
 from statemachines.topics.topic import Topic
 
 MAX_TIMEOUT_MS = 900_000

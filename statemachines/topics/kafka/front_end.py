@@ -25,9 +25,9 @@ from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_requests import TransactionAdmin, TransactionRequests
 from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.machine import Topics
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.locator import class_of
 from statemachines.topics.spread.monitor import RecordGroupMonitor
-from statemachines.topics.spread.record_group import RecordGroup
 
 _AWAY_SECONDS = 2.0
 """How long a broker stays listed after the leader has not heard from its node for an election timeout."""

@@ -22,10 +22,10 @@ from statemachines.topics.kafka.routing import Log, NoLeader, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Commit
+from statemachines.topics.outboxes import group_subject
 from statemachines.topics.roles import GROUP
 from statemachines.topics.settings import KAFKA_DEFAULTS_LEVEL
 from statemachines.topics.spread.courier import Undelivered
-from statemachines.topics.spread.outboxes import group_subject
 
 _POLL_SECONDS = 0.5
 """How often a blocked JoinGroup or SyncGroup rechecks its group without a notification."""

@@ -5,13 +5,13 @@ from collections.abc import Iterable
 import msgspec
 
 from statemachines.topics.errors import Code
+from statemachines.topics.instructions import HOME
 from statemachines.topics.kafka.acl_operations import CLUSTER_OPERATIONS, topic_operations
 from statemachines.topics.kafka.routing import NoLeader, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.kafka.topic_list import TopicList, topic_id
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Broker, TopicView
-from statemachines.topics.spread.instructions import HOME
 
 _BROKERS = 1
 """The endpoint type for brokers in DescribeCluster. Kafka's other type is for controllers."""

@@ -12,6 +12,7 @@ from raftlog import CallError
 from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.compression import NoCodec, Unreadable, decompress
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.instructions import HOME
 from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.fetch_sessions import FetchSession, FetchSessions
 from statemachines.topics.kafka.notifier import ChangeNotifier
@@ -23,7 +24,6 @@ from statemachines.topics.messages import Part, Read
 from statemachines.topics.records import all_have_keys, prepare_batch
 from statemachines.topics.settings import MAX_BATCH_BYTES, OLD_MAX_BATCH_BYTES, max_batch_bytes
 from statemachines.topics.spread.admission import Admission
-from statemachines.topics.spread.instructions import HOME
 from statemachines.topics.spread.locator import class_of
 from statemachines.topics.transactions import Claim, TopicPartition
 

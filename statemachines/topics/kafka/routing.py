@@ -9,13 +9,13 @@ import msgspec
 
 from raftlog import CallFailed, OwnNode
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.instructions import HOME
+from statemachines.topics.instructions import Log as Log
 from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Broker
 from statemachines.topics.roles import topic_part
 from statemachines.topics.spread.courier import Courier
-from statemachines.topics.spread.instructions import HOME
-from statemachines.topics.spread.instructions import Log as Log
 from statemachines.topics.spread.leadership import RecordLeadership
 from statemachines.topics.spread.locator import Locator
 

@@ -12,8 +12,8 @@ from statemachines.topics.kafka.schema import NO_UUID, Message
 from statemachines.topics.kafka.topic_list import TopicList, topic_id
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import TopicView
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import split_spread_option
-from statemachines.topics.spread.record_group import RecordGroup
 
 _DESCRIBED_VERSION = 5
 """The first version of CreateTopics whose response describes the new topic."""

@@ -23,9 +23,9 @@ from statemachines.topics.kafka.responses import by_partition, response_of, with
 from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
+from statemachines.topics.outboxes import transaction_subject
 from statemachines.topics.roles import GROUP, TRANSACTION, topic_part
 from statemachines.topics.spread.locator import class_of
-from statemachines.topics.spread.outboxes import transaction_subject
 from statemachines.topics.transactions import (
     FENCED_EPOCH,
     MAX_IDS,

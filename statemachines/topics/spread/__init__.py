@@ -4,7 +4,6 @@
 Record groups learn those decisions from numbered instructions. In code, the number of a group is a `log`, because
 "group" means a consumer group here.
 
-- `instructions`: what the home sends. `outboxes`: the home's state. `record_group`: the receiving state machine.
 - `courier`: delivers instructions. `leadership`: the duties of a record group's leader. `locator`: finds partitions.
 - `matching`: finds consistent states in an archive.
 - `admission`: adds partitions to transactions at their first batch.

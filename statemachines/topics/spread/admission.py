@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 from raftlog import CallError, CallForbidden, OwnNode
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.instructions import HOME
 from statemachines.topics.machine import Topics
+from statemachines.topics.outboxes import transaction_subject
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.courier import Courier
-from statemachines.topics.spread.instructions import HOME
-from statemachines.topics.spread.outboxes import transaction_subject
-from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.transactions import Claim, TopicPartition
 
 _PRODUCE_CODES: Mapping[int, Code] = {

@@ -7,7 +7,7 @@ import click
 
 from raftlog import Invocation
 from statemachines.topics.machine import Topics
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 _POLL_SECONDS = 0.1
 

@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from raftlog import CallError, OwnNode
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.instructions import HOME, Receipt
 from statemachines.topics.machine import Topics
-from statemachines.topics.spread.instructions import HOME, Receipt
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 _DELIVERY_SECONDS = 5.0
 """How long a request waits for a record group, which covers an election."""

@@ -7,11 +7,11 @@ from typing import TypeVar
 
 from raftlog import CallError, OwnNode
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.instructions import HOME
 from statemachines.topics.machine import Topics
+from statemachines.topics.outboxes import Leader
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.courier import Courier
-from statemachines.topics.spread.instructions import HOME
-from statemachines.topics.spread.outboxes import Leader
-from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.transactions import TopicPartition
 
 T = TypeVar("T")

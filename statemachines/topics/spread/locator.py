@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from raftlog import CallError, OwnNode
+from statemachines.topics.instructions import HOME, Log
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import TopicView
-from statemachines.topics.spread.instructions import HOME, Log
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import TopicPartition
 
 _CACHE_SECONDS = 1.0

@@ -5,10 +5,10 @@ from collections import Counter, defaultdict, deque
 from contextlib import suppress
 
 from raftlog import CallError, OwnNode, RecordGroupStatus
+from statemachines.topics.instructions import HOME
 from statemachines.topics.machine import Topics
-from statemachines.topics.spread.instructions import HOME
-from statemachines.topics.spread.outboxes import Leader, RecordGroupView
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.outboxes import Leader, RecordGroupView
+from statemachines.topics.record_group import RecordGroup
 
 _ROUND_SECONDS = 2.0
 _UNREGISTERED = RecordGroupView(Leader(), 0, 0, 0, is_restoring=False)

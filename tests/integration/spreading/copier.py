@@ -8,10 +8,10 @@ from statemachines.topics import Topics
 from statemachines.topics.consumer_groups import Committed, Reader
 from statemachines.topics.isolation import committed_batches
 from statemachines.topics.messages import Commit, Part
+from statemachines.topics.outboxes import transaction_subject
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.courier import Courier
 from statemachines.topics.spread.leadership import RecordLeadership
-from statemachines.topics.spread.outboxes import transaction_subject
-from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.integration.groups.machines import add_machine
 from tests.integration.placement.test_restore import restored

@@ -11,7 +11,7 @@ from raftlog.node.snapshots.schedule import KEPT_SNAPSHOTS
 from raftlog.testing.loop import run
 from raftlog.util.clock import SystemClock
 from statemachines.topics import Topics
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 from tests.integration.splitting.test_restore import copy_directory
 from tests.integration.spreading.copier import copied_in, running, spread_topics
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to

@@ -16,7 +16,7 @@ from raftlog.server import Address, ServeOptions, Server
 from statemachines.topics import Topics
 from tests.support.polling import until
 
-RECORD_GROUP = "statemachines.topics.spread.record_group:RecordGroup"
+RECORD_GROUP = "statemachines.topics.record_group:RecordGroup"
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from raftlog.testing.loop import run
 from statemachines.topics import Topics
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.messages import Commit
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 from tests.integration.spreading.copier import copied_in, front_ends, spread_topics, start_restored
 from tests.raftlog.archive.sim_archivers import SECOND, archiving, now
 from tests.support.cluster import run_cluster

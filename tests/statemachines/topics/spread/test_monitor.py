@@ -19,9 +19,9 @@ from raftlog.server import Address, Server
 from raftlog.transport.tls import TlsFiles
 from statemachines.counter import Counter
 from statemachines.topics import Topics
+from statemachines.topics.outboxes import Leader, RecordGroupView
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.monitor import InstructionAge
-from statemachines.topics.spread.outboxes import Leader, RecordGroupView
-from statemachines.topics.spread.record_group import RecordGroup
 from tests.raftlog.server.access.test_access_control import client_of, http_of, write_list
 from tests.statemachines.topics.record_batches import batch
 from tests.support.polling import until

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from raftlog import AttachedMatch
 from statemachines.topics.consumer_groups import Group
-from statemachines.topics.spread.instructions import Ends, Marker
-from statemachines.topics.spread.outboxes import Outbox
+from statemachines.topics.instructions import Ends, Marker
+from statemachines.topics.outboxes import Outbox
 from statemachines.topics.topic import Topic
 
 

@@ -11,7 +11,7 @@ import msgspec
 
 from raftlog import CheckpointAt
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.spread.instructions import (
+from statemachines.topics.instructions import (
     Admit,
     Checkpoint,
     Define,

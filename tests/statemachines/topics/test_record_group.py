@@ -7,15 +7,14 @@ import msgspec
 import pytest
 
 from raftlog import Context
-from statemachines.topics import Topics
+from statemachines.topics import Topics, outboxes
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.instructions import Delivery
 from statemachines.topics.link_state import FillLink, TableLink
 from statemachines.topics.messages import Commit, Part
-from statemachines.topics.spread import outboxes
-from statemachines.topics.spread.instructions import Delivery
-from statemachines.topics.spread.outboxes import Leader
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.outboxes import Leader
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.statemachines.topics.record_batches import batch
 

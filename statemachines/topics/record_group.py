@@ -10,9 +10,7 @@ from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch, encode_marker
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.messages import Part, PartitionView, ProducerView, Read
-from statemachines.topics.partition import Partition
-from statemachines.topics.spread.instructions import (
+from statemachines.topics.instructions import (
     Admit,
     Checkpoint,
     Define,
@@ -25,6 +23,8 @@ from statemachines.topics.spread.instructions import (
     Receipt,
     Reset,
 )
+from statemachines.topics.messages import Part, PartitionView, ProducerView, Read
+from statemachines.topics.partition import Partition
 from statemachines.topics.store import TopicStore
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import FENCED_EPOCH, TopicPartition
