@@ -182,7 +182,7 @@ class HasCheckpoints(Protocol):
     the attached groups that will reach the checkpoint too.
     """
 
-    def last_checkpoint(self) -> CheckpointAt:
+    def last_attached_checkpoint(self) -> CheckpointAt:
         """Return the last checkpoint at once, or zeros. A command may be running in another thread."""
         ...
 

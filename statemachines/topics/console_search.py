@@ -91,7 +91,7 @@ class Search:
         """Search from an offset of the partition `first`. Return where to continue, or None at the topic's end."""
         views = await partition_views(self._page, [self._topic])
         for partition in range(first, self._topic.partitions):
-            if self._is_exhausted:
+            if self._is_exhausted():
                 return partition, 0
             if (view := views.get((self._topic.name, partition))) is None:
                 self.ranges.append((partition, "none", "all records: the partition is unavailable"))
@@ -103,7 +103,6 @@ class Search:
                 return partition, reached
         return None
 
-    @property
     def _is_exhausted(self) -> bool:
         return (
             len(self.matches) >= _MAX_MATCHES
@@ -117,7 +116,7 @@ class Search:
     async def _search_partition(self, view: PartitionView, start: int) -> int:
         """Search until a limit, a failure or the last stable offset, and return the first offset that remains."""
         offset, skipped = start, []
-        while offset < view.stable and not self._is_exhausted:
+        while offset < view.stable and not self._is_exhausted():
             try:
                 read = await read_committed(self._page, self._topic, view.partition, offset)
             except CallFailed as error:
@@ -143,7 +142,7 @@ class Search:
                     offset = batch.end
                     if isinstance(error, Unreadable):  # the attempt may have decompressed this much
                         self._bytes += MAX_BYTES
-                if self._is_exhausted:
+                if self._is_exhausted():
                     break
                 await asyncio.sleep(0)
             self._reads += 1

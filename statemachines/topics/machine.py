@@ -749,7 +749,7 @@ class Topics(Machine):
 
     # -- snapshots
 
-    def last_checkpoint(self) -> CheckpointAt:
+    def last_attached_checkpoint(self) -> CheckpointAt:
         return self._outboxes.checkpoint
 
     def attached_numbers(self) -> list[int]:

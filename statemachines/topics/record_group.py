@@ -193,7 +193,7 @@ class RecordGroup(Machine):
 
     # -- snapshots
 
-    def last_checkpoint(self) -> CheckpointAt:
+    def last_attached_checkpoint(self) -> CheckpointAt:
         return self._inbox.checkpoint
 
     def capture(self) -> snapshot.View:

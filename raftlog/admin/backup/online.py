@@ -149,6 +149,7 @@ async def back_up(
     header = Header(cluster=cluster.id, taken_at=clock.wall(), release=__version__, groups=(META_GROUP,))
     with BackupWriter(file, header, replace=options.replace, failpoints=failpoints) as writer:
         copy = partial(_GroupCopy, operator, cluster, writer, options, on_progress, on_note)
+        reason = ""
         for attempt in range(_MAX_ATTEMPTS):
             checkpoints = Checkpoints(operator)
             keeping = asyncio.create_task(checkpoints.keep(cluster.addresses_of))

@@ -253,13 +253,13 @@ class Applier:
     def last_checkpoint(self) -> CheckpointAt | None:
         """The last checkpoint of a state machine that `HasCheckpoints`. Safe to read while a command runs."""
         machine = self._runner.checkpoints
-        return None if machine is None else machine.last_checkpoint()
+        return None if machine is None else machine.last_attached_checkpoint()
 
     @property
     def is_at_checkpoint(self) -> bool:
         """Whether a backup needs the state after the last applied entry."""
         machine = self._runner.checkpoints
-        return machine is not None and machine.last_checkpoint().entry == self.applied.index
+        return machine is not None and machine.last_attached_checkpoint().entry == self.applied.index
 
     @property
     def sessions(self) -> Sessions:

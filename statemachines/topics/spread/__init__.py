@@ -5,6 +5,5 @@ Record groups learn those decisions from numbered instructions. In code, the num
 "group" means a consumer group here.
 
 - `courier`: delivers instructions. `leadership`: the duties of a record group's leader. `locator`: finds partitions.
-- `matching`: finds consistent states in an archive.
 - `admission`: adds partitions to transactions at their first batch.
 """
