@@ -107,6 +107,11 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return bool(self.splits) and not all(split.finished_at for split in self.splits)
 
     @property
+    def has_derived_groups(self) -> bool:
+        """Whether there are splits or attached groups, which releases before feature level 9 would misread."""
+        return bool(self.splits) or any(group.is_attached for group in self.groups)
+
+    @property
     def policy(self) -> PlacementPolicy:
         return self.custom_policy or _DEFAULT_POLICY
 

@@ -4,7 +4,7 @@ The file `groups` is a checksummed file (see `checksummed_file`) with the magic 
 before the log has any record of a new group, and is never replaced by an older list. As a result, a node knows its
 groups before it has applied anything, a repair cannot overlook a group, and replaying group 0 does not revive a
 group that has ended. A list with placements has format 2, because earlier releases would create every group.
-A list with splits has format 3, because earlier releases would serve parents and empty children.
+A list with splits or attached groups has format 3, because earlier releases would serve those as ordinary groups.
 """
 
 from typing import Final
@@ -36,5 +36,7 @@ async def load_group_list(disk: Disk) -> GroupList:
 
 async def save_group_list(disk: Disk, listed: GroupList) -> None:
     """Atomically replace the stored list of groups. Raises DiskError if the write fails."""
-    version = _WITH_SPLITS if listed.splits else FORMAT if listed.cluster is None else _WITH_PLACEMENT
+    version = (
+        _WITH_SPLITS if listed.has_derived_groups else FORMAT if listed.cluster is None else _WITH_PLACEMENT
+    )
     await save_checksummed(disk, FILE, _MAGIC, version, listed)

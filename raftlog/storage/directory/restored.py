@@ -24,7 +24,7 @@ later starts a group with such a membership. The node is not a member of it, so 
 nodes, and the group's leader sends it a snapshot with the new members.
 
 `restored` is a checksummed file (see `checksummed_file`) with the magic "RAFTLRST" that holds a `Restored`. Its
-format is 2 if any snapshot has shared parts, 3 if the cluster used placement, and 4 with splits.
+format is 2 if any snapshot has shared parts, 3 if the cluster used placement, and 4 with splits or attached groups.
 """
 
 from collections.abc import Collection, Mapping
@@ -131,7 +131,9 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def encode(self) -> bytes:
         """Encode the content of the file `restored`."""
         if self.listed.cluster is not None:
-            return encode_checksummed(_MAGIC, _WITH_SPLITS if self.listed.splits else _WITH_PLACEMENT, self)
+            return encode_checksummed(
+                _MAGIC, _WITH_SPLITS if self.listed.has_derived_groups else _WITH_PLACEMENT, self
+            )
         shares = any(manifest.shared for manifest in self.manifests)
         return encode_checksummed(_MAGIC, _WITH_SHARED if shares else FORMAT, self)
 
