@@ -11,14 +11,25 @@ from jepsen_like.sim.campaign import build_info
 from jepsen_like.sim.campaign.campaign import Campaign
 from jepsen_like.sim.campaign.ledger import BadLedger, read
 from jepsen_like.sim.plan import Tier
-from jepsen_like.sim.swarm import FIRST_ARCHIVE_SEED, FIRST_GROUPS_SEED, FIRST_RESET_SEED, SPLIT_SEEDS
+from jepsen_like.sim.swarm import (
+    FIRST_ARCHIVE_SEED,
+    FIRST_GROUPS_SEED,
+    FIRST_RESET_SEED,
+    SPLIT_SEEDS,
+    SPREAD_SEEDS,
+)
 from jepsen_like.util.console import stderr_console
 from jepsen_like.util.exit_codes import Exit
 from raftlog.core.ids import Micros
 
 FIRST_SEED = FIRST_GROUPS_SEED
 """The first seed of a soak. Plans from here on have many groups, and do not repeat campaigns that start at seed 1."""
-SEED_RANGES = (range(FIRST_SEED, FIRST_ARCHIVE_SEED), range(FIRST_RESET_SEED, SPLIT_SEEDS.start), SPLIT_SEEDS)
+SEED_RANGES = (
+    range(FIRST_SEED, FIRST_ARCHIVE_SEED),
+    range(FIRST_RESET_SEED, SPLIT_SEEDS.start),
+    SPLIT_SEEDS,
+    SPREAD_SEEDS,
+)
 """Each round runs all ranges. The second has every feature except splits, but a lighter load."""
 ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 """The number of seeds per round and range on each tier, chosen so that both tiers take about the same time."""
@@ -40,14 +51,16 @@ ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 def soak(workers: int, span: Micros, directory: Path, rounds: int | None, keep_going: bool) -> int:
     """Simulate both tiers in rounds of a few hundred seeds, until Ctrl-C or a failure.
 
-    Each round runs seeds with a heavy load (from 20,000,000), with many features (from 80,000,000) and with splits
-    (from 90,000,000). A round continues after the last recorded seeds, even after a restart. Each build and range has
+    Each round runs seeds with a heavy load (from 20,000,000), with many features (from 80,000,000), with splits
+    (from 90,000,000) and with spread topics (from 100,000,000).
+
+    A round continues after the last recorded seeds, even after a restart. Each build and range has
     its own ledgers, and the coverage gates apply to all runs of a ledger. The exit codes are the same as for `sim`.
     """
     worst, rounds_done = Exit.CLEAN, 0
     while rounds is None or rounds_done < rounds:
         for seeds, tier in product(SEED_RANGES, ROUND):
-            if seeds is SPLIT_SEEDS and tier == "core":
+            if seeds in (SPLIT_SEEDS, SPREAD_SEEDS) and tier == "core":
                 continue
             if build_info.sources_changed():
                 raise click.ClickException("the sources have changed: start the soak again, with new ledgers")

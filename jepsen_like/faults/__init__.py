@@ -455,6 +455,44 @@ class AtSplitStep(Fault, frozen=True, kw_only=True):
     span: Micros = 0
 
 
+# -- spread topics
+
+
+class SpreadTopics(Fault, frozen=True, kw_only=True):
+    """An operator adds record groups to the topics `name`, until there are `shards` or the faults are over."""
+
+    name: str
+    shards: int
+
+
+SpreadStep: TypeAlias = Literal[
+    "announced", "created", "deleted", "added", "decided", "delivered", "confirmed"
+]
+"""A command of spread topics, at the instant at which a front end gets its result."""
+SpreadVictims: TypeAlias = Literal["caller", "home-leader", "record-leader", "all"]
+SpreadTrouble: TypeAlias = Literal[
+    "crash",
+    "kill",
+    "stop",
+    "pause",
+    "partition",
+    "disk-stall",
+    "transfer",
+    "slow-delivery",
+    "backup",
+    "restore-point",
+]
+
+
+class AtSpreadStep(Fault, frozen=True, kw_only=True):
+    """Like `AtSplitStep`, for the next occurrence of a step of spread topics."""
+
+    step: SpreadStep
+    how: SpreadTrouble
+    victims: SpreadVictims = "caller"
+    span: Micros = 0
+
+
 # -- the state machine's own code
 
 
@@ -607,6 +645,8 @@ AnyFault: TypeAlias = (
     | Maintenance
     | SplitMachine
     | AtSplitStep
+    | SpreadTopics
+    | AtSpreadStep
 )
 
 

@@ -81,6 +81,10 @@ def short_fault_text(fault: AnyFault | FixtureOnly) -> str:
             return f"split the journals into {fault.shards} shards"
         case faults.AtSplitStep():
             return f"at the split's step {fault.step} #{fault.occurrence}: {fault.how} ({fault.victims})"
+        case faults.SpreadTopics():
+            return f"spread {fault.name} over {fault.shards} record groups"
+        case faults.AtSpreadStep():
+            return f"at the topics' step {fault.step}: {fault.how} ({fault.victims})"
         case faults.Maintenance():
             return f"maintenance: {fault.how}"
         case faults.RemoveGroup():

@@ -15,11 +15,13 @@ import msgspec
 
 from jepsen_like.faults import (
     AtSplitStep,
+    AtSpreadStep,
     Maintenance,
     MaintenanceName,
     MoveScenario,
     ScenarioName,
     SplitTrouble,
+    SpreadTrouble,
     name,
 )
 from jepsen_like.sim.campaign.worker_pool import ENDLESS
@@ -31,6 +33,7 @@ from jepsen_like.sim.swarm import (
     FIRST_PLACEMENT_SEED,
     FIRST_RESET_SEED,
     SPLIT_SEEDS,
+    SPREAD_SEEDS,
 )
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
@@ -81,10 +84,16 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the plan must split a state machine. Seeds then start with `SPLIT_SEEDS`."""
     during_split: SplitTrouble | None = None
     """The `AtSplitStep` that a plan with splits must have."""
+    spread: bool = False
+    """Whether the plan must have spread topics. Seeds then start with `SPREAD_SEEDS`."""
+    during_spread: SpreadTrouble | None = None
+    """The `AtSpreadStep` that a plan with spread topics must have."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.spread:
+            return SPREAD_SEEDS.start
         if self.splits:
             return SPLIT_SEEDS.start
         if self.resets:
@@ -115,6 +124,8 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, Maintenance)))
             and self.during_split
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, AtSplitStep)))
+            and self.during_spread
+            in (None, *(fault.how for fault in plan.faults if isinstance(fault, AtSpreadStep)))
             and (not self.resets or (plan.resets == "crashes and cuts" and plan.workload.leases > 0))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)

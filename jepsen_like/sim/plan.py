@@ -11,7 +11,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AddGroup, AnyFault, Drift, MoveScenario, ends
+from jepsen_like.faults import AddGroup, AnyFault, Drift, MoveScenario, SpreadTopics, ends
 from jepsen_like.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
@@ -203,6 +203,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             self.machine,
             *(fault.machine for fault in self.faults if isinstance(fault, AddGroup)),
         )
+
+    @property
+    def has_spread_topics(self) -> bool:
+        """Whether the nodes run the Kafka front end. All clients are then Kafka clients."""
+        return any(isinstance(fault, SpreadTopics) for fault in self.faults)
 
     def zone_of(self, node: int) -> str:
         """Return the zone of the node with this number, or an empty string for the default."""

@@ -43,6 +43,8 @@ SimulatedOnly: TypeAlias = (
     | faults.MoveScenario
     | faults.SplitMachine
     | faults.AtSplitStep
+    | faults.SpreadTopics
+    | faults.AtSpreadStep
     | faults.Maintenance
 )
 """The faults that only the simulator can inject, because they need access to a node's memory."""
@@ -292,6 +294,8 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
             | faults.MoveScenario()
             | faults.SplitMachine()
             | faults.AtSplitStep()
+            | faults.SpreadTopics()
+            | faults.AtSpreadStep()
             | faults.Maintenance()
         ):
             named = tuple(nodes)

@@ -73,6 +73,8 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.MoveScenario()
             | faults.SplitMachine()
             | faults.AtSplitStep()
+            | faults.SpreadTopics()
+            | faults.AtSpreadStep()
             | faults.Maintenance()
         ):
             return "process"

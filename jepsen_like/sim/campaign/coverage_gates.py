@@ -7,7 +7,7 @@ A gate is the name of a trace counter, such as `fault/crash`, `role/leader/accep
 from collections.abc import Iterator, Mapping
 from typing import get_args
 
-from jepsen_like.faults import ScenarioName, SplitStep, SplitTrouble, TableChange
+from jepsen_like.faults import ScenarioName, SplitStep, SplitTrouble, SpreadStep, SpreadTrouble, TableChange
 from jepsen_like.sim.plan import Tier
 from raftlog.util.failpoints import ALL
 
@@ -167,3 +167,19 @@ SPLIT_GATES: Mapping[Tier, tuple[str, ...]] = {
     ),
 }
 """The gates for `SPLIT_SEEDS`."""
+
+_SPREAD = """
+    event/classic-commit event/classic-abort event/kip-890-commit event/kip-890-abort event/producer-fenced
+    event/producer-fenced-by-timeout event/offset-fetched event/topic-recreated event/topic-extended
+    event/replica-moved event/snapshot-installed effect/lost-writes effect/late-kafka-request
+    effect/spread-restored-from-backup effect/spread-restored-from-archive
+"""
+SPREAD_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": GATES["core"],
+    "node": (
+        *_SPREAD.split(),
+        *(f"effect/fault-when-{step}" for step in get_args(SpreadStep)),
+        *(f"effect/spread-meets-{how}" for how in get_args(SpreadTrouble)),
+    ),
+}
+"""The gates for `SPREAD_SEEDS`."""

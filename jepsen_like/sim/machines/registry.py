@@ -18,3 +18,5 @@ CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
     "journals": (Journals,),
 }
 """The classes of each state machine in upgrade order. The key is also the `spec` of an added group."""
+RECORD_GROUP = "record-group"
+"""The `spec` of the record groups of spread topics."""

@@ -14,12 +14,13 @@ from msgspec.structs import replace
 
 from jepsen_like.faults import LAST_RELEASE_LEVEL, Failpoint, quorums
 from jepsen_like.faults.disk_fault_budget import DiskFaultBudget
-from jepsen_like.sim.machines.registry import CLASSES
+from jepsen_like.sim.machines.registry import CLASSES, RECORD_GROUP
 from jepsen_like.sim.node.fault_effects import FaultEffects
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.placement.decisions import PlacerDecisions
 from jepsen_like.sim.node.placement.replicas import OldFrame, PlacedReplicas
 from jepsen_like.sim.node.placement.splits import check_split_steps
+from jepsen_like.sim.node.spread.brokers import CallFaults
 from jepsen_like.sim.node.trace import Trace
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
@@ -37,6 +38,7 @@ from raftlog.testing.clock import EPOCH
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
 from raftlog.transport.peer.handshake import NO_CLUSTER
+from statemachines.topics.spread.record_group import RecordGroup
 
 CLUSTER = ClusterId(77)
 
@@ -70,6 +72,7 @@ class NodeTierContext:
         """Every group that ever existed in the run, by id."""
         self.classes: dict[str, Sequence[Callable[[], StateMachine]]] = dict(CLASSES.items())
         """The classes of further groups in upgrade order, by `ListedGroup.spec`."""
+        self.classes[RECORD_GROUP] = (RecordGroup,)
         self.listed = NO_GROUPS
         """The latest list of groups that a node has applied."""
         self._lists: dict[int, GroupList] = {}
@@ -84,6 +87,7 @@ class NodeTierContext:
         self.effects = FaultEffects(self.trace.count)
         self.network = SimNetwork(self.random_for("network"), loop, plan.weather)
         self.network.resets = plan.resets
+        self.call_faults = CallFaults(self.random_for("calls of front ends"))
         self.disk_budget = DiskFaultBudget(plan.names[: plan.voters], plan.names[plan.voters :])
         """The budget that keeps faults from destroying more disks than Raft tolerates."""
         self.founders = plan.voters + plan.learners

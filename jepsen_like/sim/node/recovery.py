@@ -52,8 +52,8 @@ QUEUED_SYNCS = 4
 """The number of syncs for which a write of the log may wait on a healthy disk."""
 IDLE_TIMEOUTS = 10
 """The number of election timeouts for which an idle cluster must stay stable."""
-SPLIT_IDLE_TIMEOUTS = 3
-"""`IDLE_TIMEOUTS` for the short runs with splits, which would otherwise be idle for a third of their time."""
+SHORT_IDLE_TIMEOUTS = 3
+"""`IDLE_TIMEOUTS` for the short runs with splits or spread topics, which would be idle for a third of their time."""
 MAX_BACKLOG_SECONDS = 3_600
 """The time in which handlers must work off their backlogs."""
 
@@ -451,7 +451,8 @@ async def _check_idle(world: World, hosts: Sequence[Host]) -> None:
     settings = world.plan.settings
     initial, frames = {group: world.statuses(members[group], group) for group in members}, world.trace.frames
     steps = {group: _clock_steps(hosts, group) for group in members}
-    span = (SPLIT_IDLE_TIMEOUTS if world.plan.has_journals else IDLE_TIMEOUTS) * settings.election_timeout
+    is_short = world.plan.has_journals or world.plan.has_spread_topics
+    span = (SHORT_IDLE_TIMEOUTS if is_short else IDLE_TIMEOUTS) * settings.election_timeout
     with_slow_leader = await _watch_disks(world, members, span)
     sent = world.trace.frames - frames
     for group in members:

@@ -1,6 +1,7 @@
 """Restores a simulated cluster's state into a new cluster with the real backup, salvage and restore code.
 
-A run ends with this check if its plan contains the fault `NewCluster`, or takes a backup during a split.
+A run ends with this check if its plan contains the fault `NewCluster`, or takes a backup at a step of a split or of
+spread topics.
 """
 
 import asyncio
@@ -9,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from jepsen_like.faults import NewCluster
 from jepsen_like.sim.node.archiving.checks import open_final_archive
@@ -19,6 +20,10 @@ from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.context import client_address
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.ports import new_scratch_folder
+from jepsen_like.sim.node.spread.brokers import home_on, run_broker
+from jepsen_like.sim.node.spread.committed_state import check_agreement
+from jepsen_like.sim.node.spread.kafka_client import KafkaClient
+from jepsen_like.sim.node.spread.workload import KafkaWorkload
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.admin import Operator
@@ -31,7 +36,7 @@ from raftlog.admin.backup.salvage import salvage
 from raftlog.admin.bootstrap import initialise
 from raftlog.archive.moments import Moment
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import ClusterId, Micros
+from raftlog.core.ids import ClusterId, GroupId, Micros
 from raftlog.machine.calls import CallError
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.address import Address
@@ -43,6 +48,8 @@ from raftlog.testing.determinism_guard import outside
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.server import SimOptions, SimPorts, SimServer
+from statemachines.topics import Topics
+from statemachines.topics.spread.record_group import RecordGroup
 
 CLUSTER = ClusterId(78)
 NAMES = ("new1", "new2", "new3")
@@ -105,6 +112,37 @@ async def check_restored_split(world: World, workload: JournalWriters, file: Pat
         )
 
 
+async def check_restored_topics(world: World, workload: KafkaWorkload, file: Path, moment: Micros) -> None:
+    """Check that a restored home agrees with its record groups, and that no transaction is torn (K6).
+
+    The backup must have what was acknowledged by the virtual time `moment`. The original cluster is shut down.
+    """
+    for host in world.hosts:
+        host.kill()
+    async with _restored_cluster(world, file, world.hosts[0]) as (network, servers):
+
+        def is_serving() -> bool:
+            return all(server.node and home_on(server.node) is not None for server in servers)
+
+        def newest_state(group: GroupId) -> StateMachine:
+            appliers = (node.replica(group).applier for node in nodes if node.serves(group))
+            return max(appliers, key=lambda applier: applier.applied).machine
+
+        def home() -> Topics:
+            return cast(Topics, newest_state(cast(GroupId, home_on(nodes[0]))))
+
+        if not await world.wait_until(round(_TIMEOUT * 1e6), is_serving):
+            raise Violation("K6", f"a restored cluster does not start within {_TIMEOUT} s")
+        nodes = [server.node for server in servers if server.node]
+        for name, server, node in zip(NAMES, servers, nodes, strict=True):
+            node.start_background(run_broker(network, name, server, world.call_faults))
+        client = KafkaClient(world, "audit", network, NAMES)
+        await workload.audit_restored(client, home, moment)
+        for listed in nodes[0].machines.listed.groups:
+            if listed.is_attached and listed.shard in home().record_groups():
+                check_agreement("K6", home(), listed.shard, cast(RecordGroup, newest_state(listed.id)))
+
+
 def backup_from_archive(world: World, record: ArchiveRecord, moment: Micros) -> Path | None:
     """Write a backup of a virtual time. Return None if the archive was not complete by then."""
     assert world.files is not None, "a run with an archive needs a temporary folder"
@@ -117,7 +155,7 @@ def backup_from_archive(world: World, record: ArchiveRecord, moment: Micros) -> 
             open_final_archive(world, record).write_backup, file, Moment(EPOCH + moment), replace=True
         )
 
-    _run_in_real_time(write(), "G19")
+    _run_in_real_time(write(), "K6" if world.plan.has_spread_topics else "G19")
     return file
 
 

@@ -8,6 +8,7 @@ import asyncio
 import gc
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
@@ -28,12 +29,19 @@ from jepsen_like.sim.node.disks.images import content_of, synced_content
 from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.recovery import recover
-from jepsen_like.sim.node.restored_cluster import backup_from_archive, check_new_cluster, check_restored_split
+from jepsen_like.sim.node.restored_cluster import (
+    backup_from_archive,
+    check_new_cluster,
+    check_restored_split,
+    check_restored_topics,
+)
 from jepsen_like.sim.node.roles import READER, probe_roles
+from jepsen_like.sim.node.spread.workload import KafkaWorkload
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Outcome, Run, Violation
+from raftlog.core.ids import Micros
 from raftlog.machine.calls import encode_call
 from raftlog.machine.sessions import Sessions
 from raftlog.storage import LogDamaged, StorageRefused
@@ -85,7 +93,7 @@ class Simulation:
     ) -> None:
         self.plan = plan
         self._own_workload = workload is None
-        self.workload = workload or (JournalWriters if plan.has_journals else Workloads)(plan)
+        self.workload = workload or _built_in_workload(plan)
         self._new_cluster = next((fault for fault in plan.faults if isinstance(fault, NewCluster)), None)
         self.loop = SimLoop(Random(f"{plan.seed}/node/order"))
         self.world = World(plan, (self.workload.machine, *self.workload.later), self.loop, watch)
@@ -197,17 +205,23 @@ class Simulation:
             await check_new_cluster(world, self.workload, self._new_cluster)
         self.workload.check_run(world)
         if isinstance(self.workload, JournalWriters):
-            await self._check_restored_splits(self.workload)
+            check = partial(check_restored_split, world, self.workload)
+            await self._check_restores("split", self.nemesis.splits.restore_points, check)
+        elif isinstance(self.workload, KafkaWorkload):
+            check = partial(check_restored_topics, world, self.workload)
+            await self._check_restores("spread", self.nemesis.spread.restore_points, check)
 
-    async def _check_restored_splits(self, workload: JournalWriters) -> None:
+    async def _check_restores(
+        self, feature: str, restore_points: list[Micros], check: Callable[[Path, Micros], Awaitable[None]]
+    ) -> None:
         world, archivers = self.world, self.nemesis.archivers
         for file, began in self.nemesis.backups.taken.items():
-            await check_restored_split(world, workload, file, began)
-            world.effects.count("split-restored-from-backup")
-        for moment in self.nemesis.splits.restore_points:
+            await check(file, began)
+            world.effects.count(f"{feature}-restored-from-backup")
+        for moment in restore_points:
             if archivers is not None and (written := backup_from_archive(world, archivers.record, moment)):
-                await check_restored_split(world, workload, written, moment)
-                world.effects.count("split-restored-from-archive")
+                await check(written, moment)
+                world.effects.count(f"{feature}-restored-from-archive")
 
     async def _run_client(
         self, name: str, client: Callable[[Caller, float], Awaitable[None]], until: float
@@ -271,6 +285,12 @@ class Simulation:
             skipped=dict(sorted(self.nemesis.skipped.items())),
             coverage=dict(sorted(world.trace.counts.items())),
         )
+
+
+def _built_in_workload(plan: Plan) -> ClientWorkload:
+    if plan.has_spread_topics:
+        return KafkaWorkload(plan)
+    return JournalWriters(plan) if plan.has_journals else Workloads(plan)
 
 
 def _first_problem(problem: BaseException) -> BaseException:

@@ -7,7 +7,7 @@ ISSTA 2012).
 - `settings`: timeouts, limits, network, snapshots and workload.
 - `single_faults`, `failpoints`, `random_choices`: individual faults.
 - `sequences`, `scenarios`: series of related faults.
-- `optional_features`, `archives`, `placement`, `maintenance`, `splits`: features that only higher seed ranges have.
+- `optional_features`, `archives`, `placement`, `maintenance`, `splits`, `spread`: the features of higher seed ranges.
 """
 
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
@@ -18,6 +18,7 @@ from jepsen_like.sim.swarm.optional_features import (
     FIRST_PLACEMENT_SEED,
     FIRST_RESET_SEED,
     SPLIT_SEEDS,
+    SPREAD_SEEDS,
     has_maintenance,
     has_placement,
     seeds_with,
@@ -36,6 +37,7 @@ __all__ = [
     "LATER_KINDS",
     "SPAN",
     "SPLIT_SEEDS",
+    "SPREAD_SEEDS",
     "base_kind",
     "draw",
     "draw_fault",

@@ -33,6 +33,8 @@ FIRST_MAINTENANCE_SEED = 70_000_000
 FIRST_RESET_SEED = 80_000_000
 SPLIT_SEEDS = range(90_000_000, 100_000_000)
 """The seeds whose node-tier plans split a state machine, instead of having the features of lower seeds."""
+SPREAD_SEEDS = range(100_000_000, 110_000_000)
+"""The seeds whose node-tier plans have spread topics, instead of the features of lower seeds."""
 MAX_GROUPS = 5
 """The maximum number of simultaneous groups, including group 0."""
 _GROUP_MACHINES: tuple[MachineName, ...] = (*("key-value",) * 6, "sql", "topics")
@@ -45,7 +47,11 @@ def has_placement(seed: int) -> bool:
 
 def has_maintenance(seed: int) -> bool:
     """Return whether the node-tier plan of a seed has a `Maintenance`. The seeds of scripted moves have none."""
-    return seed >= FIRST_MAINTENANCE_SEED and seed % 4 >= 2 and seed % 100 >= 16 and seed not in SPLIT_SEEDS
+    return seed >= FIRST_MAINTENANCE_SEED and seed % 4 >= 2 and seed % 100 >= 16 and not _is_aimed(seed)
+
+
+def _is_aimed(seed: int) -> bool:
+    return seed in SPLIT_SEEDS or seed in SPREAD_SEEDS
 
 
 def machine(seed: int) -> MachineName:
@@ -114,7 +120,7 @@ def seeds_with(name: MachineName, first: int) -> Iterator[int]:
         return
     seed = first if name == "key-value" else max(first, FIRST_LATER_SEED)
     while True:
-        if seed not in SPLIT_SEEDS and machine(seed) == name:
+        if not _is_aimed(seed) and machine(seed) == name:
             yield seed
         seed += 1
 

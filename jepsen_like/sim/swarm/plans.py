@@ -15,6 +15,7 @@ from jepsen_like.sim.swarm.maintenance import with_maintenance
 from jepsen_like.sim.swarm.optional_features import (
     FIRST_PLACEMENT_SEED,
     SPLIT_SEEDS,
+    SPREAD_SEEDS,
     group_changes,
     has_maintenance,
     has_placement,
@@ -39,6 +40,7 @@ from jepsen_like.sim.swarm.settings import (
 )
 from jepsen_like.sim.swarm.single_faults import FAULT_KINDS, LATER_KINDS, draw_fault
 from jepsen_like.sim.swarm.splits import generate_split_plan
+from jepsen_like.sim.swarm.spread import generate_spread_plan
 from raftlog.core.ids import Micros
 
 MOMENTARY_KINDS = frozenset({"campaign", "damage", "damage-snapshot", "disk-fails", "wall-jump", "wipe"})
@@ -58,6 +60,8 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
     """
     if tier == "node" and seed in SPLIT_SEEDS:
         return generate_split_plan(seed, span)
+    if tier == "node" and seed in SPREAD_SEEDS:
+        return generate_spread_plan(seed, span)
     plan = generate_cluster_plan(seed, tier, span=span)
     if tier == "node" and seed >= FIRST_PLACEMENT_SEED and plan.random("access list").random() < 0.25:
         plan = msgspec.structs.replace(plan, access_list=True)

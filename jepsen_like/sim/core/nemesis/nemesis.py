@@ -137,6 +137,8 @@ class Nemesis:
                 | faults.MoveScenario()
                 | faults.SplitMachine()
                 | faults.AtSplitStep()
+                | faults.SpreadTopics()
+                | faults.AtSpreadStep()
                 | faults.Maintenance()
             ):
                 raise Skipped("it needs whole nodes: run it on the node tier")

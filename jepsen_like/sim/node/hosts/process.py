@@ -15,6 +15,7 @@ from jepsen_like.sim.node.hosts.event_log import EventLog, OnPoison
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.hosts.ports import HostPorts, options_of
+from jepsen_like.sim.node.spread.brokers import run_broker
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
@@ -107,6 +108,10 @@ class Process:
                 self._accept_replay_soon()
             if self._context.plan.links is not None:
                 node.start_background(run_links(self._context, server))
+            if (context := self._context).plan.has_spread_topics:
+                node.start_background(
+                    run_broker(context.network, self._host.name, server, context.call_faults)
+                )
         await self.stop.wait()
 
     # -- nodes that are no members

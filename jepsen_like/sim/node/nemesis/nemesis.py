@@ -22,6 +22,7 @@ from jepsen_like.sim.node.nemesis.move_scenarios import Scenario
 from jepsen_like.sim.node.nemesis.operator_actions import Backups, GroupChanges, OperatorRequests
 from jepsen_like.sim.node.nemesis.placement_actions import PlacementOperator
 from jepsen_like.sim.node.nemesis.split_actions import SplitOperator
+from jepsen_like.sim.node.nemesis.spread_actions import SpreadOperator
 from jepsen_like.sim.node.world import World
 
 
@@ -46,6 +47,7 @@ class Nemesis:
         self._placement = PlacementOperator(world, self.active_faults)
         self._maintenance = TrustingOperator(world, self.active_faults)
         self.splits = SplitOperator(world, self.inject)
+        self.spread = SpreadOperator(world, self.inject)
         links, archive = world.plan.links, world.plan.archive
         self.linked_table = None if links is None else LinkedTable(world, links)
         self.archivers = None if archive is None else Archivers(world, archive, self.active_faults.add)
@@ -74,6 +76,7 @@ class Nemesis:
         self._groups.cancel()
         self._placement.cancel()
         self.splits.disarm()
+        self.spread.disarm()
         for host in self.world.hosts:
             host.drive.disk.clear_failures()
             host.local_errors.clear()
@@ -128,6 +131,10 @@ class Nemesis:
                 return self.splits.request(fault)
             case faults.AtSplitStep():
                 return self.splits.arm(fault)
+            case faults.SpreadTopics():
+                return self.spread.request(fault)
+            case faults.AtSpreadStep():
+                return self.spread.arm(fault)
             case faults.Maintenance():
                 return self._maintenance.start(fault, serial)
             case faults.ChangeClass():

@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
+from random import Random
 
 from msgspec.structs import replace
 
@@ -144,18 +145,23 @@ class SplitOperator:
             case "division-fails":
                 for host in victims:
                     host.local_errors.append(ValueError("this host cannot divide the state"))
-            case "partition":
-                others = tuple(name for name in world.plan.names if name not in names)
-                self._inject(faults.Partition(at=0, sides=(*((name,) for name in names), others), span=span))
             case "lost-responses":
                 clients = tuple(f"c{number + 1}" for number in range(world.plan.workload.clients))
                 self._inject(faults.OneWay(at=0, origins=world.plan.names, targets=clients, span=span))
             case _:
-                for name in names:
-                    generated = draw_fault(fault.how, self._random, 0, (name,))
-                    aimed = {"node": name, "nodes": (name,), "span": span, "down": span}
-                    self._inject(
-                        replace(
-                            generated, **{field: aimed[field] for field in aimed if hasattr(generated, field)}
-                        )
-                    )
+                for aimed in aimed_faults(world, self._random, fault.how, names, span):
+                    self._inject(aimed)
+
+
+def aimed_faults(
+    world: World, random: Random, kind: str, names: tuple[str, ...], span: Micros
+) -> Iterator[AnyFault]:
+    """Yield faults of one kind that hit each of the named hosts for `span`."""
+    if kind == "partition":
+        others = tuple(name for name in world.plan.names if name not in names)
+        yield faults.Partition(at=0, sides=(*((name,) for name in names), others), span=span)
+        return
+    for name in names:
+        generated = draw_fault(kind, random, 0, (name,))
+        aimed = {"node": name, "nodes": (name,), "span": span, "down": span}
+        yield replace(generated, **{field: aimed[field] for field in aimed if hasattr(generated, field)})
