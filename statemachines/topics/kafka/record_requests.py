@@ -13,7 +13,7 @@ from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.compression import NoCodec, Unreadable, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import HOME
-from statemachines.topics.kafka.clock import loop_time
+from statemachines.topics.kafka.clock import loop_time, seconds_until
 from statemachines.topics.kafka.fetch_sessions import FetchSession, FetchSessions
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.responses import by_partition, by_partition_concurrently
@@ -147,7 +147,7 @@ class RecordRequests:
             return {"error": session}
         while True:
             await self._read_changed(session, max(request["max_bytes"], 1))  # Kafka always returns one batch
-            seconds_left = deadline - loop_time()
+            seconds_left = seconds_until(deadline)
             has_error = any(read.code for read in session.results.values())
             if session.size >= request["min_bytes"] or seconds_left <= 0 or has_error or session.has_backlog:
                 break

@@ -11,7 +11,7 @@ from raftlog import CallFailed, OwnNode
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import HOME
 from statemachines.topics.instructions import Log as Log
-from statemachines.topics.kafka.clock import loop_time
+from statemachines.topics.kafka.clock import loop_time, seconds_until
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Broker
 from statemachines.topics.roles import topic_part
@@ -176,7 +176,7 @@ class Routing:
         """
         deadline = loop_time() + _MAX_ADDRESS_WAIT_SECONDS
         while True:  # `moved_at` advances until its announcement is in the log
-            if (seconds_left := min(self.moved_at + _ADDRESS_WAIT_SECONDS, deadline) - loop_time()) <= 0:
+            if (seconds_left := seconds_until(min(self.moved_at + _ADDRESS_WAIT_SECONDS, deadline))) <= 0:
                 return
             await asyncio.sleep(seconds_left)
 

@@ -89,6 +89,7 @@ class Consumer:
 def clock(monkeypatch):
     """Time stands still: nothing is found by looking at everything again."""
     monkeypatch.setattr(record_requests, "loop_time", lambda: 1_000.0)
+    monkeypatch.setattr("statemachines.topics.kafka.clock.loop_time", lambda: 1_000.0)
 
 
 async def test_a_new_record_makes_one_partition_be_read(clock):
