@@ -16,6 +16,7 @@ ARCHIVES = read_table(ROOT / "tests/mutation/archive_mutants.toml")
 PLACEMENT = read_table(ROOT / "tests/mutation/placement_mutants.toml")
 MAINTENANCE = read_table(ROOT / "tests/mutation/maintenance_mutants.toml")
 SPLITS = read_table(ROOT / "tests/mutation/split_mutants.toml")
+SPREAD = read_table(ROOT / "tests/mutation/spread_mutants.toml")
 MODELS = read_table(ROOT / "tests/mutation/model_mutants.toml")
 GUARDED = [
     mutant
@@ -30,7 +31,8 @@ QUICKLY_GUARDED = [
 """The other guarded mutants each need a whole simulation, which tests the simulator's oracles."""
 OTHERS = [
     mutant
-    for mutant in TABLE.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MAINTENANCE.mutants + SPLITS.mutants
+    for table in (TABLE, ARCHIVES, PLACEMENT, MAINTENANCE, SPLITS, SPREAD)
+    for mutant in table.mutants
     if mutant not in QUICKLY_GUARDED
 ]
 

@@ -26,6 +26,7 @@ _NUMBERS = {
     "U": "1 2 3 4",  # upgrades of a cluster that runs
     "W": "2 4 5 6 7 8 9 10 11 12 13 14 16 17 18 19 20",  # storage
     "L": "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15",  # location of replicas and keys
+    "X": "1 2 3 4 5 6 7 8 9 10 11 12",  # topics across groups
     "P": "1 2 3 6 7 8 9 10",  # Python, asyncio, transport
     "I": "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16",  # invariants
 }

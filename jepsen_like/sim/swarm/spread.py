@@ -26,7 +26,7 @@ from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
 
 _TIMEOUT: Micros = 500_000
-_FIRST_FAULT, _LAST_FAULT, _SPAN = 2_500_000, 5_000_000, 6_000_000
+_FIRST_FAULT, _LAST_FAULT, _SPAN = 1_200_000, 3_800_000, 5_000_000
 _TROUBLES: tuple[SpreadTrouble, ...] = (
     *(how for how in get_args(SpreadTrouble) if how not in ("backup", "restore-point")),
     *("crash", "partition", "transfer"),

@@ -72,7 +72,7 @@ class SimBroker:
 
 async def run_broker(network: SimNetwork, host: str, server: SimServer, faults: CallFaults) -> None:
     """Wait until the node runs `Topics`, and then run its front end until cancelled."""
-    while (node := server.node) is None or (home := home_on(node)) is None:
+    while (node := server.node) is None or (home := home_on(node)) is None:  # noqa: ASYNC110 - no event
         await asyncio.sleep(0.05)
     own_node = _DisturbedNode(server, node, Address(host, _PORT), home, faults)
     broker = SimBroker(FrontEnd(own_node, wall_ns=lambda: (EPOCH + network.loop.micros) * 1_000), node)

@@ -89,8 +89,7 @@ class KafkaWorkload:
         self._world, self._state = caller.world, CommittedState(caller.world)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(until), asyncio.TaskGroup() as tasks:
-                while len(self._state.home().record_groups()) < self._first_shards:
-                    await asyncio.sleep(0.05)
+                await self._wait_until(lambda: len(self._state.home().record_groups()) >= self._first_shards)
                 await self._create(admin := self._client("c1"), _WIDE, self._first_shards)
                 await self._create(admin, _IN_HOME, 1)
                 tasks.create_task(self._administer(admin, self._client("c2"), _Producer(self._client("c3"))))
@@ -299,12 +298,10 @@ class KafkaWorkload:
                     await client.request("any", "DeleteTopics", 3, topics=[_RECREATED])
 
     async def _create_again(self, client: KafkaClient, producer: _Producer, old: int) -> None:
-        while old and self._state.born(_RECREATED) == old:
-            await asyncio.sleep(0.01)
+        await self._wait_until(lambda: not old or self._state.born(_RECREATED) != old)
         async with asyncio.TaskGroup() as tasks:
             creation = tasks.create_task(self._create(client, _RECREATED, client.random.randint(1, 2)))
-            while not (self._state.born(_RECREATED) or creation.done()):
-                await asyncio.sleep(0.01)
+            await self._wait_until(lambda: self._state.born(_RECREATED) > 0 or creation.done())
             await self._write_alone(producer, (_RECREATED, 0))
         self._world.trace.count("event/topic-recreated")
 
@@ -330,6 +327,9 @@ class KafkaWorkload:
         for topic in response["topics"]:
             if topic["name"] == _WIDE:
                 self._state.check_leaders(topic)
+
+    async def _wait_until(self, holds: Callable[[], bool]) -> None:
+        await self._world.wait_until(self._world.plan.span, holds, every=10_000)
 
     async def _pause(self, client: KafkaClient) -> None:
         await asyncio.sleep(client.random.uniform(0, 2 / self._world.plan.workload.rate))
