@@ -9,6 +9,8 @@ from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_record
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.links.messages import Message, encode_batch
 from statemachines.topics.records import records
+from statemachines.topics.spread.instructions import Instruction
+from statemachines.topics.spread.record_group import RecordGroup
 
 _TRANSACTIONAL = 0x10
 
@@ -28,6 +30,27 @@ class Records(Topics):
     def exhaust(self) -> None:
         """Raise `MemoryError` on every node, as a poison command."""
         raise MemoryError("no node has so much")
+
+
+class AuditedGroup(RecordGroup):
+    """A record group that remembers its instructions, and the `born` of the topic that last took each key."""
+
+    name = RecordGroup.name
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.followed: list[Instruction] = []
+        self.borns: dict[str, int] = {}
+
+    @command(errors=[TopicsError])
+    def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
+        offset = super().append(context, topic, partition, batch)
+        self.borns.update((key, self._topics[topic].born) for _, key in decode_keys(batch))
+        return offset
+
+    def _apply_instruction(self, context: Context, instruction: Instruction) -> None:
+        self.followed.append(instruction)
+        super()._apply_instruction(context, instruction)
 
 
 def encode_keys(

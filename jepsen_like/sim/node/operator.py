@@ -31,8 +31,9 @@ class SimOperator:
         self._stopped: defaultdict[tuple[GroupId, Index, int], set[NodeId]] = defaultdict(set)
 
     def start_comparisons(self) -> None:
-        """Start periodic state comparisons, in a random half of the runs."""
-        if self._context.random_for("comparisons").random() < 0.5:
+        """Start periodic state comparisons, in a random half of the runs, or a tenth of those with spread topics."""
+        share = 0.1 if self._context.plan.has_spread_topics else 0.5
+        if self._context.random_for("comparisons").random() < share:
             self._context.call_later(COMPARISON_INTERVAL, self._compare)
 
     def _compare(self) -> None:

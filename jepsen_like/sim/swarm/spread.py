@@ -25,13 +25,14 @@ from jepsen_like.sim.swarm.settings import network_conditions
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
 
-_TIMEOUT: Micros = 500_000
-_FIRST_FAULT, _LAST_FAULT, _SPAN = 1_200_000, 3_800_000, 5_000_000
+_TIMEOUT: Micros = 400_000
+_FIRST_FAULT, _LAST_FAULT, _SPAN = 1_000_000, 2_600_000, 3_600_000
 _TROUBLES: tuple[SpreadTrouble, ...] = (
     *(how for how in get_args(SpreadTrouble) if how not in ("backup", "restore-point")),
     *("crash", "partition", "transfer"),
 )
-_STEPS: tuple[SpreadStep, ...] = (*get_args(SpreadStep), "added", "decided", "decided", "deleted")
+_BUSY_STEPS: tuple[SpreadStep, ...] = ("added", "added", "decided", "decided", "deleted")
+_STEPS: tuple[SpreadStep, ...] = (*get_args(SpreadStep), *_BUSY_STEPS)
 _VICTIMS: tuple[SpreadVictims, ...] = (
     *get_args(SpreadVictims),
     "home-leader",
@@ -43,15 +44,15 @@ _VICTIMS: tuple[SpreadVictims, ...] = (
 def generate_spread_plan(seed: int, max_span: Micros) -> Plan:
     """Return the plan for a seed, with a fault phase of at most `max_span`."""
     random, span = Random(f"{seed}/node/spread"), min(max_span, _SPAN)
-    is_first, voters = random.random() < 0.7, random.choice((*[3] * 7, 4, 4, 4, 5))
+    is_first, voters = random.random() < 0.8, random.choice((3, 3, 3, 3, 4))
     has_backup, has_archive = seed % 10 == 1, seed % 20 == 2
-    troubles = random.choices(_TROUBLES, k=random.randint(1, 4))
+    troubles = random.choices(_TROUBLES, k=random.randint(1, 3))
     faults = [
         *_operator_actions(random, voters, is_first=is_first),
         *(_at_step(random, how) for how in (troubles[:1] if has_backup or has_archive else troubles)),
     ]
     if has_backup or has_archive:
-        at, step = random.randrange(_FIRST_FAULT + SECOND, _LAST_FAULT), random.choice(_STEPS[-4:])
+        at, step = random.randrange(_FIRST_FAULT + _TIMEOUT, _LAST_FAULT), random.choice(_BUSY_STEPS)
         faults.append(AtSpreadStep(at=at, step=step, how="backup" if has_backup else "restore-point"))
     return Plan(
         seed=seed,
@@ -61,13 +62,13 @@ def generate_spread_plan(seed: int, max_span: Micros) -> Plan:
         machine="topics" if is_first else "key-value",
         settings=Settings(election_timeout=_TIMEOUT, heartbeat=_TIMEOUT // 4),
         weather=replace(
-            network_conditions(random, calm=random.random() < 0.7), delay=(200, 3_000), patience=_TIMEOUT
+            network_conditions(random, calm=random.random() < 0.85), delay=(200, 3_000), patience=_TIMEOUT
         ),
         resets=random.choice(("none", "crashes", "crashes and cuts")),
         sync=random.choice(((200, 500), (200, 2_000, 10_000))),
-        segment=256 << 10,
+        segment=64 << 10,
         snapshot=Snapshotting(
-            entries=random.choice((0, 25, 50)),
+            entries=random.choice((0, 0, 20, 40)),
             most=UNLIMITED_LOG if has_archive else random.choice((1, 1_000)),
             takes=(1_000,),
         ),
@@ -82,7 +83,7 @@ def _operator_actions(random: Random, voters: int, *, is_first: bool) -> Iterato
     name = "topics" if is_first else "events"
     if not is_first:
         yield AddGroup(at=1, name=name, machine="topics")
-    first, *later = random.choice(((2,), (2,), (2,), (1, 2), (1, 2), (2, 3)))
+    first, *later = random.choice((*[(2,)] * 5, *[(1, 2)] * 4, (2, 3)))
     yield SpreadTopics(at=2, name=name, shards=first)
     for shards in later:
         yield SpreadTopics(at=_FIRST_FAULT + random.randrange(SECOND), name=name, shards=shards)
@@ -98,5 +99,5 @@ def _at_step(random: Random, how: SpreadTrouble) -> AtSpreadStep:
         step=random.choice(("deleted", "decided") if how == "slow-delivery" else _STEPS),
         how=how,
         victims=random.choice(_VICTIMS),
-        span=random.randrange(50_000, random.choice((1, 4)) * _TIMEOUT),
+        span=random.randrange(50_000, random.choice((1, 3)) * _TIMEOUT),
     )

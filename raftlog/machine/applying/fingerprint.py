@@ -119,10 +119,12 @@ def _globals_of(module: ModuleType) -> list[object]:
     """Return a module's globals, except lazy proxies that cannot be inspected, such as unconfigured Django settings."""
     values = []
     for value in list(vars(module).values()):
-        with suppress(Exception):
-            for name in ("__class__", "__module__"):
-                getattr(value, name, None)
-            values.append(value)
+        try:  # `suppress` is too slow here: opening a replica visits thousands of globals
+            getattr(value, "__class__", None)
+            getattr(value, "__module__", None)
+        except Exception:  # noqa: BLE001 - a proxy may raise anything
+            continue
+        values.append(value)
     return values
 
 

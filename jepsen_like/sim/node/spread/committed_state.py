@@ -7,41 +7,18 @@ give a missing instruction the time to arrive.
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 
-from jepsen_like.sim.machines.topics import decode_keys
+from jepsen_like.sim.machines.topics import AuditedGroup
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
-from raftlog import Context, command
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import StateMachine
 from statemachines.topics import Topics
-from statemachines.topics.errors import TopicsError
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.spread.instructions import Instruction
 from statemachines.topics.spread.record_group import RecordGroup
 from statemachines.topics.transactions import TopicPartition
-
-
-class _AuditedGroup(RecordGroup):
-    """A record group that remembers its instructions, and the `born` of the topic that last took each key."""
-
-    name = RecordGroup.name
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.followed: list[Instruction] = []
-        self.borns: dict[str, int] = {}
-
-    @command(errors=[TopicsError])
-    def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
-        offset = super().append(context, topic, partition, batch)
-        self.borns.update((key, self._topics[topic].born) for _, key in decode_keys(batch))
-        return offset
-
-    def _apply_instruction(self, context: Context, instruction: Instruction) -> None:
-        self.followed.append(instruction)
-        super()._apply_instruction(context, instruction)
 
 
 class CommittedState:
@@ -51,7 +28,7 @@ class CommittedState:
         self._world = world
         self._appliers: dict[int, Applier] = {}
         self._home = Topics()
-        self._groups: dict[int, _AuditedGroup] = {}
+        self._groups: dict[int, AuditedGroup] = {}
         self._issued = defaultdict[int, dict[int, Instruction]](dict)
         self._terms = defaultdict[int, int](int)
         self._announced: set[tuple[int, int]] = set()
@@ -61,8 +38,8 @@ class CommittedState:
         has_changed = False
         for group in self._world.live_groups:
             if group.listed is not None and group.listed.is_attached:
-                for machine in self._replay(group, _AuditedGroup):
-                    assert isinstance(machine, _AuditedGroup), machine
+                for machine in self._replay(group, AuditedGroup):
+                    assert isinstance(machine, AuditedGroup), machine
                     self._groups[group.listed.shard], has_changed = machine, True
             elif issubclass(group.machines.class_at(0), Topics):
                 for machine in self._replay(group, Topics):

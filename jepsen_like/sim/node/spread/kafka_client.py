@@ -25,7 +25,7 @@ _RETRIABLE = (
     Code.NOT_COORDINATOR,
     Code.NOT_ENOUGH_REPLICAS,
 )
-_TIMEOUT, _MAX_BACKOFF = 0.7, 0.3
+_TIMEOUT, _MAX_BACKOFF = 0.5, 0.2
 _LATE, _LOST = 0.06, 0.03
 """The share of requests that arrive after the client has given up their connection, and that lose their response."""
 

@@ -40,7 +40,7 @@ class _Producer:
     transactional_id: str | None = None
     is_classic: bool = True
     """Whether the producer predates KIP-890, so that it adds partitions itself and keeps its epoch."""
-    timeout_ms: int = 2_000
+    timeout_ms: int = 1_500
     id: int = -1
     epoch: int = -1
     sequences: Counter[TopicPartition] = field(default_factory=Counter)
@@ -284,7 +284,7 @@ class KafkaWorkload:
         await self._create(client, _RECREATED, 1)
         while True:
             await self._write_alone(producer, (_RECREATED, 0))
-            await asyncio.sleep(client.random.uniform(0.3, 1.5))
+            await asyncio.sleep(client.random.uniform(0.2, 1.0))
             home = self._state.home()
             if (count := len(home.record_groups())) > home.topics([_WIDE])[0].partitions:
                 with suppress(Rejected):
