@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from types import CodeType, FunctionType
 
 from jepsen_like.mutants.mutant import Edit, Mutant
+from raftlog.machine.method import Method
 
 
 class Unplantable(Exception):
@@ -54,6 +55,8 @@ def _function(where: str) -> FunctionType:
             target = inspect.getattr_static(target, name)
     except (ImportError, AttributeError) as error:
         raise Unplantable(f"there is no {where}: {error}") from error
+    if isinstance(target, Method):
+        target = target.function
     if isinstance(target, property):
         target = target.fget
     if isinstance(target, staticmethod | classmethod):

@@ -7,10 +7,10 @@ from raftlog import Context, command
 from statemachines.topics import Topics
 from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.errors import TopicsError
+from statemachines.topics.instructions import Instruction
 from statemachines.topics.links.messages import Message, encode_batch
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.records import records
-from statemachines.topics.spread.instructions import Instruction
-from statemachines.topics.spread.record_group import RecordGroup
 
 _TRANSACTIONAL = 0x10
 

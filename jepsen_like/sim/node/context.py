@@ -38,7 +38,7 @@ from raftlog.testing.clock import EPOCH
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.network import SimNetwork
 from raftlog.transport.peer.handshake import NO_CLUSTER
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 CLUSTER = ClusterId(77)
 

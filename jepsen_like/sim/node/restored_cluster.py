@@ -49,7 +49,7 @@ from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.server import SimOptions, SimPorts, SimServer
 from statemachines.topics import Topics
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 CLUSTER = ClusterId(78)
 NAMES = ("new1", "new2", "new3")

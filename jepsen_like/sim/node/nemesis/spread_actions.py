@@ -13,7 +13,7 @@ from jepsen_like.sim.node.world import World
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.calls import CallError
 from raftlog.machine.groups import MachineNotChanged
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 _REQUEST_POLL: Micros = 200_000
 

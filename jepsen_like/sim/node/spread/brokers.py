@@ -20,7 +20,7 @@ from raftlog.testing.network import SimNetwork
 from raftlog.testing.server import SimServer
 from statemachines.topics import Topics
 from statemachines.topics.kafka import FrontEnd
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 
 _SERVICE, _PORT = "kafka", 9092
 _STEPS: Mapping[object, SpreadStep] = {
@@ -33,7 +33,7 @@ _STEPS: Mapping[object, SpreadStep] = {
     RecordGroup.follow: "delivered",
     Topics.confirm_instructions: "confirmed",
 }
-_REPEATED: Mapping[SpreadStep, float] = {"announced": 1.0, "delivered": 0.15, "confirmed": 0.15}
+_REPEATED: Mapping[SpreadStep, float] = {"announced": 1.0, "delivered": 0.05, "confirmed": 0.1}
 """The share of each step's commands that arrive again later, as they would from a node that was paused."""
 
 
@@ -100,6 +100,7 @@ class _DisturbedNode(OwnNode):
         super().__init__(server.context, lambda: server.node, address, home)
         self._start_background = node.start_background
         self._faults = faults
+        self._last_deliveries: dict[int, Callable[[], Coroutine[object, object, Any]]] = {}
 
     def call(self, group: int, method: Any, /, *args: Any, **kwargs: Any) -> Coroutine[object, object, Any]:
         call = partial(super().call, group, method, *args, **kwargs)
@@ -115,8 +116,18 @@ class _DisturbedNode(OwnNode):
             held = faults.deliveries_resume_at - asyncio.get_running_loop().time()
             await asyncio.sleep(max(held, random.uniform(0, 0.15) if random.random() < 0.15 else 0))
         if random.random() < _REPEATED.get(step, 0):
-            self._start_background(self._repeat(call, random.uniform(0, 4 if step == "announced" else 0.6)))
+            self._start_background(self._repeat(call, random.uniform(0, 2.5 if step == "announced" else 0.6)))
         result = await call()
+        if step == "delivered":
+            # The previous delivery often has a marker, and this one has begun the producer's next transaction.
+            if log in self._last_deliveries and random.random() < 0.4:
+                self._start_background(self._repeat(self._last_deliveries[log], random.uniform(0, 0.02)))
+            self._last_deliveries[log] = call
+        elif (
+            step == "deleted" and random.random() < 0.3
+        ):  # long enough to create the topic again, and write to it
+            resume_at = asyncio.get_running_loop().time() + 0.1
+            faults.deliveries_resume_at = max(faults.deliveries_resume_at, resume_at)
         if faults.on_step is not None:
             faults.on_step(step, self.advertised.host, log)
         return result

@@ -15,9 +15,9 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import StateMachine
 from statemachines.topics import Topics
+from statemachines.topics.instructions import Instruction
 from statemachines.topics.kafka.schema import Message
-from statemachines.topics.spread.instructions import Instruction
-from statemachines.topics.spread.record_group import RecordGroup
+from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import TopicPartition
 
 

@@ -28,6 +28,8 @@ _RETRIABLE = (
 _TIMEOUT, _MAX_BACKOFF = 0.5, 0.2
 _LATE, _LOST = 0.06, 0.03
 """The share of requests that arrive after the client has given up their connection, and that lose their response."""
+_LATE_END = 0.3
+"""The share of EndTxn requests that arrive after about the first batch of the next transaction."""
 
 
 class Rejected(Exception):
@@ -118,11 +120,13 @@ class KafkaClient:
         world.trace.note(self.name, "invoke", f"{api} at {host}: {_text(fields)}", flight=flight)
         send = partial(connection.send, api, version, fields, arrival.set_result)
         fate = self.random.random() if world.call_faults.on_step is not None else 1.0
-        if is_late or fate < _LATE:
+        if api == "EndTxn" and fate < _LATE_END:
+            self._late.setdefault(self._sent + self.random.randint(5, 6), []).append(send)
+        elif is_late or fate < _LATE:
             self._late.setdefault(self._sent + self.random.randint(2, 8), []).append(send)
         else:
             send()
-            if fate >= _LATE + _LOST:
+            if not _LATE_END <= fate < _LATE_END + _LOST:
                 await asyncio.wait([arrival], timeout=_TIMEOUT)
         response: Message | None = arrival.result() if arrival.done() else None
         if response is None:
