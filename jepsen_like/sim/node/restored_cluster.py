@@ -138,6 +138,7 @@ async def check_restored_topics(world: World, workload: KafkaWorkload, file: Pat
             node.start_background(run_broker(network, name, server, world.call_faults))
         client = KafkaClient(world, "audit", network, NAMES)
         await workload.audit_restored(client, home, moment)
+        workload.state.check_cut({part.group: part.last.index for part in check_backup(file).groups})
         for listed in nodes[0].machines.listed.groups:
             if listed.is_attached and listed.shard in home().record_groups():
                 check_agreement("K6", home(), listed.shard, cast(RecordGroup, newest_state(listed.id)))

@@ -70,9 +70,9 @@ def generate_spread_plan(seed: int, max_span: Micros) -> Plan:
         snapshot=Snapshotting(
             entries=random.choice((0, 0, 20, 40)),
             most=UNLIMITED_LOG if has_archive else random.choice((1, 1_000)),
-            takes=(1_000,),
+            takes=(20_000 if has_backup else 1_000,),  # transactions must commit while a backup runs
         ),
-        workload=Workload(clients=1, rate=2.0),
+        workload=Workload(clients=1, rate=5.0 if has_backup else 2.0),
         archive=Archiving(snapshot_every=3_600 * SECOND) if has_archive else None,
         placement=Placing(repair_after=6 * _TIMEOUT),
         faults=tuple(sorted((fault for fault in faults if fault.at <= span), key=lambda fault: fault.at)),

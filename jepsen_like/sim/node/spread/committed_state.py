@@ -1,16 +1,17 @@
-"""Replays the logs of the home and its record groups as they are committed, and checks K1, K3, K4 and K5.
+"""Replays the logs of the home and its record groups as they are committed, and checks K1 and K3 to K6.
 
 A response can thus be compared with the state of all groups at the instant of its arrival. A second request would
 give a missing instruction the time to arrive.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 from jepsen_like.sim.machines.topics import AuditedGroup
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import StateMachine
@@ -30,6 +31,9 @@ class CommittedState:
         self._home = Topics()
         self._groups: dict[int, AuditedGroup] = {}
         self._issued = defaultdict[int, dict[int, Instruction]](dict)
+        self._issued_at: dict[tuple[GroupId, Index], dict[int, int]] = {}
+        self._applied_at: dict[tuple[GroupId, Index], dict[int, int]] = {}
+        """The last instruction's number by record group, after each entry of the home and of the record groups."""
         self._terms = defaultdict[int, int](int)
         self._announced: set[tuple[int, int]] = set()
         """Each record group's number with each node that was ever its announced leader."""
@@ -41,11 +45,15 @@ class CommittedState:
                 for machine in self._replay(group, AuditedGroup):
                     assert isinstance(machine, AuditedGroup), machine
                     self._groups[group.listed.shard], has_changed = machine, True
+                    applied = {group.listed.shard: machine.receipt().applied}
+                    self._applied_at[group.id, self._appliers[group.id].applied.index] = applied
             elif issubclass(group.machines.class_at(0), Topics):
                 for machine in self._replay(group, Topics):
                     assert isinstance(machine, Topics), machine
                     self._home, has_changed = machine, True
                     self._note_outboxes()
+                    issued = {log: view.issued for log, view in machine.record_groups().items()}
+                    self._issued_at[group.id, self._appliers[group.id].applied.index] = issued
         if has_changed:
             self._check_groups()
         return self._home
@@ -77,6 +85,18 @@ class CommittedState:
                 if part["leader"] >= 0 and (log, node := nodes[part["leader"]]) not in self._announced:
                     raise Violation(
                         "K5", f"Metadata names n{node}, which record group {log} has never announced"
+                    )
+
+    def check_cut(self, last: Mapping[GroupId, Index]) -> None:
+        """Check that no record group is ahead of its home in a backup that ends with these entries."""
+        self.home()
+        issued = next((self._issued_at[entry] for entry in last.items() if entry in self._issued_at), {})
+        for group, index in last.items():
+            # A backup from an archive may have only the first commands of its last entry.
+            for log, applied in self._applied_at.get((group, index - 1), {}).items():
+                if applied > issued.get(log, 0):
+                    raise Violation(
+                        "K6", f"a backup has record group {log} at {applied}, and the home at {issued}"
                     )
 
     def _replay(self, group: SimGroup, kind: Callable[[], StateMachine]) -> Iterator[StateMachine]:

@@ -83,13 +83,13 @@ class KafkaWorkload:
         self._committing = asyncio.Queue[Write]()
         self._is_audited = False
         self._world: World
-        self._state: CommittedState
+        self.state: CommittedState
 
     async def run_client(self, caller: Caller, until: float) -> None:
-        self._world, self._state = caller.world, CommittedState(caller.world)
+        self._world, self.state = caller.world, CommittedState(caller.world)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(until), asyncio.TaskGroup() as tasks:
-                await self._wait_until(lambda: len(self._state.home().record_groups()) >= self._first_shards)
+                await self._wait_until(lambda: len(self.state.home().record_groups()) >= self._first_shards)
                 await self._create(admin := self._client("c1"), _WIDE, self._first_shards)
                 await self._create(admin, _IN_HOME, 1)
                 tasks.create_task(self._administer(admin, self._client("c2"), _Producer(self._client("c3"))))
@@ -115,12 +115,12 @@ class KafkaWorkload:
         self._is_audited, world = True, self._world
         hosts = [host.name for host in world.hosts if not host.abandoned]
         client, seen = KafkaClient(world, "audit", world.network, hosts), dict(self._history.seen)
-        await _wait_until_settled("K8", self._state.home)
+        await _wait_until_settled("K8", self.state.home)
         async with _in_time("K8", "a transaction in all partitions does not commit"):
-            producer, places = _Producer(client, "audit", timeout_ms=60_000), _places_in(self._state.home())
+            producer, places = _Producer(client, "audit", timeout_ms=60_000), _places_in(self.state.home())
             while places and not await self._transact(producer, places, "commit"):
                 pass
-        records = await self._audit_contents("K2", client, self._state.home(), world.loop.micros)
+        records = await self._audit_contents("K2", client, self.state.home(), world.loop.micros)
         if lost := sorted(seen.items() - records.items()):
             raise Violation("K2", f"a consumer has read {lost}, which are gone")
 
@@ -150,14 +150,14 @@ class KafkaWorkload:
         return records
 
     def check_run(self, world: World) -> None:
-        self._state.home()
+        self.state.home()
 
     # -- producers
 
     async def _run_transactions(self, producer: _Producer) -> None:
         random = producer.client.random
         while True:
-            places = _places_in(self._state.home())
+            places = _places_in(self.state.home())
             places = random.sample(places, random.randint(1, min(3, len(places))))
             if random.random() < 0.25:
                 places.insert(0, (_RECREATED, 0))
@@ -222,7 +222,7 @@ class KafkaWorkload:
     async def _run_idempotent(self, producer: _Producer) -> None:
         client = producer.client
         while True:
-            write = await self._write_alone(producer, client.random.choice(_places_in(self._state.home())))
+            write = await self._write_alone(producer, client.random.choice(_places_in(self.state.home())))
             if write.records and client.random.random() < 0.4:
                 await client.request("coordinator", "OffsetCommit", 7, **_offset_request(write))
             await self._pause(client)
@@ -241,17 +241,17 @@ class KafkaWorkload:
         return write
 
     async def _produce(self, producer: _Producer, write: Write, place: TopicPartition) -> None:
-        key, born = f"{write.name}/{place[0]}/{len(write.records)}", self._state.born(place[0])
+        key, born = f"{write.name}/{place[0]}/{len(write.records)}", self.state.born(place[0])
         batch = producer.next_batch(place, key, self._world.true_time)
         response = await producer.client.request(place, "Produce", producer.produce_version, **batch)
         if place[0] == _RECREATED:
-            self._state.check_written(key, born)
+            self.state.check_written(key, born)
         else:
             write.records[key] = place, next(partitions_in(response))["offset"]
 
     def _check_marked(self, write: Write, api: str) -> None:
         for key, (place, offset) in write.records.items():
-            if self._state.is_open(place, write.producer, offset):
+            if self.state.is_open(place, write.producer, offset):
                 raise Violation("K2", f"{api} shows that {write.name} is committed, and {key} has no marker")
 
     # -- consumers
@@ -259,7 +259,7 @@ class KafkaWorkload:
     async def _consume(self, client: KafkaClient) -> None:
         offsets = Counter[TopicPartition]()
         while True:
-            place = client.random.choice(_places_in(self._state.home()))
+            place = client.random.choice(_places_in(self.state.home()))
             try:
                 records, offsets[place] = await _fetch(client, place, offsets[place])
                 self._history.observe(records)
@@ -285,7 +285,7 @@ class KafkaWorkload:
         while True:
             await self._write_alone(producer, (_RECREATED, 0))
             await asyncio.sleep(client.random.uniform(0.2, 1.0))
-            home = self._state.home()
+            home = self.state.home()
             if (count := len(home.record_groups())) > home.topics([_WIDE])[0].partitions:
                 with suppress(Rejected):
                     await client.request(
@@ -293,22 +293,22 @@ class KafkaWorkload:
                     )
                     self._world.trace.count("event/topic-extended")
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._create_again(rival, producer, self._state.born(_RECREATED)))
+                tasks.create_task(self._create_again(rival, producer, self.state.born(_RECREATED)))
                 with suppress(Rejected):
                     await client.request("any", "DeleteTopics", 3, topics=[_RECREATED])
 
     async def _create_again(self, client: KafkaClient, producer: _Producer, old: int) -> None:
-        await self._wait_until(lambda: not old or self._state.born(_RECREATED) != old)
+        await self._wait_until(lambda: not old or self.state.born(_RECREATED) != old)
         async with asyncio.TaskGroup() as tasks:
             creation = tasks.create_task(self._create(client, _RECREATED, client.random.randint(1, 2)))
-            await self._wait_until(lambda: self._state.born(_RECREATED) > 0 or creation.done())
+            await self._wait_until(lambda: self.state.born(_RECREATED) > 0 or creation.done())
             await self._write_alone(producer, (_RECREATED, 0))
         self._world.trace.count("event/topic-recreated")
 
     async def _create(self, client: KafkaClient, name: str, partitions: int) -> None:
         settings = [{"name": SPREAD, "value": "false"}] if name == _IN_HOME else []
         topic = {"name": name, "partitions": partitions, "replicas": -1, "settings": settings}
-        while not self._state.born(name):
+        while not self.state.born(name):
             try:
                 await client.request("any", "CreateTopics", 4, topics=[topic])
             except Rejected as rejected:
@@ -326,7 +326,7 @@ class KafkaWorkload:
     def _check_metadata(self, response: Message) -> None:
         for topic in response["topics"]:
             if topic["name"] == _WIDE:
-                self._state.check_leaders(topic)
+                self.state.check_leaders(topic)
 
     async def _wait_until(self, holds: Callable[[], bool]) -> None:
         await self._world.wait_until(self._world.plan.span, holds, every=10_000)
