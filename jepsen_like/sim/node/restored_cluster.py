@@ -136,12 +136,18 @@ async def check_restored_topics(world: World, workload: KafkaWorkload, file: Pat
         nodes = [server.node for server in servers if server.node]
         for name, server, node in zip(NAMES, servers, nodes, strict=True):
             node.start_background(run_broker(network, name, server, world.call_faults))
+        attached = [listed for listed in check_backup(file).listed.groups if listed.is_attached]
+        if not await world.wait_until(
+            round(_TIMEOUT * 1e6), lambda: len(home().record_groups()) == len(attached)
+        ):
+            raise Violation(
+                "K6", f"a backup has {len(attached)} record groups, and its home {home().record_groups()}"
+            )
         client = KafkaClient(world, "audit", network, NAMES)
         await workload.audit_restored(client, home, moment)
         workload.state.check_cut({part.group: part.last.index for part in check_backup(file).groups})
-        for listed in nodes[0].machines.listed.groups:
-            if listed.is_attached and listed.shard in home().record_groups():
-                check_agreement("K6", home(), listed.shard, cast(RecordGroup, newest_state(listed.id)))
+        for listed in attached:
+            check_agreement("K6", home(), listed.shard, cast(RecordGroup, newest_state(listed.id)))
 
 
 def backup_from_archive(world: World, record: ArchiveRecord, moment: Micros) -> Path | None:

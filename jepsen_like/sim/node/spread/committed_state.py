@@ -94,7 +94,8 @@ class CommittedState:
         for group, index in last.items():
             # A backup from an archive may have only the first commands of its last entry.
             for log, applied in self._applied_at.get((group, index - 1), {}).items():
-                if applied > issued.get(log, 0):
+                # A record group that the home does not know yet is emptied when it registers.
+                if log in issued and applied > issued[log]:
                     raise Violation(
                         "K6", f"a backup has record group {log} at {applied}, and the home at {issued}"
                     )
