@@ -10,7 +10,7 @@
 - `recovery`, `restored_cluster`: liveness and restore checks after the faults.
 - `archiving`: real archivers and checks of the archive.
 - `placement`, `placement_convergence`: the checks of moving replicas, during the faults and after them.
-- `spread`: Kafka front ends, clients and checks for spread topics.
+- `kafka_brokers`, `spread`: Kafka front ends, clients and checks for spread topics.
 - `trace`: the digest, coverage counters and events of a run.
 - `blocking`: runs blocking code without threads.
 """

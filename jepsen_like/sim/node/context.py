@@ -17,10 +17,10 @@ from jepsen_like.faults.disk_fault_budget import DiskFaultBudget
 from jepsen_like.sim.machines.registry import CLASSES, RECORD_GROUP
 from jepsen_like.sim.node.fault_effects import FaultEffects
 from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.kafka_brokers import CallFaults
 from jepsen_like.sim.node.placement.decisions import PlacerDecisions
 from jepsen_like.sim.node.placement.replicas import OldFrame, PlacedReplicas
 from jepsen_like.sim.node.placement.splits import check_split_steps
-from jepsen_like.sim.node.spread.brokers import CallFaults
 from jepsen_like.sim.node.trace import Trace
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.trace import Watch

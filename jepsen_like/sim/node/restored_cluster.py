@@ -20,7 +20,7 @@ from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.context import client_address
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.ports import new_scratch_folder
-from jepsen_like.sim.node.spread.brokers import home_on, run_broker
+from jepsen_like.sim.node.kafka_brokers import home_on, run_broker
 from jepsen_like.sim.node.spread.committed_state import check_agreement
 from jepsen_like.sim.node.spread.kafka_client import KafkaClient
 from jepsen_like.sim.node.spread.workload import KafkaWorkload

@@ -15,7 +15,7 @@ from jepsen_like.sim.node.hosts.event_log import EventLog, OnPoison
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.hosts.ports import HostPorts, options_of
-from jepsen_like.sim.node.spread.brokers import run_broker
+from jepsen_like.sim.node.kafka_brokers import run_broker
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId

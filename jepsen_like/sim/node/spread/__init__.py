@@ -1,7 +1,7 @@
-"""Spread topics in the node tier: the production Kafka front end on every node, its clients, and their checks.
+"""The Kafka clients of runs with spread topics, and their checks.
 
 - `workload`: what the clients do. Start reading here.
-- `brokers`, `kafka_client`: the two ends of simulated Kafka connections.
+- `kafka_client`: connections with faults, and routing by Metadata.
 - `committed_state`: replays the logs during the run, and compares the home with its record groups.
 - `history`: what clients have written and read, and its comparison with a recovered or restored cluster.
 """

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
-from jepsen_like.sim.node.spread.brokers import SimBroker
+from jepsen_like.sim.node.kafka_brokers import SimBroker
 from jepsen_like.sim.node.world import World
 from raftlog.machine.calls import CallError
 from raftlog.testing.network import SimNetwork
