@@ -163,7 +163,7 @@ class Topics(Machine):
         require_version_2(settings, self._active_version)
         self.may_create(name, partitions, settings)
         is_spread, settings = self._spread_option(settings)
-        logs = self._outboxes.deal([], partitions) if is_spread else []
+        logs = self._outboxes.deal([], partitions, self._offline_nodes()) if is_spread else []
         born = self._ids.generate(context) if self._active_version >= 3 else 0
         topic = self._topics[name] = Topic(settings, born)
         if is_spread:
@@ -178,7 +178,7 @@ class Topics(Machine):
         self.may_extend(name, partitions)
         topic = self._topics[name]
         if topic.logs:
-            topic.logs = self._outboxes.deal(topic.logs, partitions - topic.count)
+            topic.logs = self._outboxes.deal(topic.logs, partitions - topic.count, self._offline_nodes())
             self._outboxes.define(name, self._deleted)
         else:
             self._add_partitions(topic, partitions - topic.count, context)
@@ -223,9 +223,9 @@ class Topics(Machine):
         if name in self._topics:
             raise TopicsError(Code.TOPIC_ALREADY_EXISTS, f"there is a topic {name!r} already")
         # Until then a record group could still accept records for the deleted topic.
-        if logs := self._outboxes.awaited(name):
-            reason = f"{name!r} is still being deleted in record group {min(logs)}: try again"
-            raise TopicsError(Code.TOPIC_ALREADY_EXISTS, reason)
+        if self._outboxes.awaited(name):
+            reason = f"{name!r} is still being deleted in a record group: try again, or see `raftlog status`"
+            raise TopicsError(Code.LEADER_NOT_AVAILABLE, reason)
         is_spread, settings = self._spread_option(settings)
         if is_spread:
             validate_spread_settings(settings)
@@ -837,6 +837,9 @@ class Topics(Machine):
         return min(self.version, version)
 
     # -- helpers
+
+    def _offline_nodes(self) -> set[int]:
+        return {node for node, broker in self._brokers.items() if broker.away}
 
     def _spread_option(self, settings: dict[str, str]) -> tuple[bool, dict[str, str]]:
         return split_spread_option(settings) if self._outboxes.by_log else (False, settings)

@@ -3,7 +3,7 @@
 import heapq
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from itertools import chain, dropwhile, islice
 from operator import attrgetter
 
@@ -37,6 +37,9 @@ class Leader(msgspec.Struct, frozen=True, array_like=True):
     term: int = 0
     node: int = 0
     replicas: tuple[int, ...] = ()
+
+    def lacks_majority(self, offline: Set[int]) -> bool:
+        return 0 < len(self.replicas) <= 2 * sum(node in offline for node in self.replicas)
 
 
 class RecordGroupView(msgspec.Struct, frozen=True, array_like=True):
@@ -138,13 +141,17 @@ class Outboxes:
 
     # -- topics
 
-    def deal(self, present: list[int], count: int) -> list[int]:
-        """Return a topic's `logs` with `count` more partitions: evenly, and first in the emptiest record groups."""
+    def deal(self, present: list[int], count: int, offline: Set[int]) -> list[int]:
+        """Return a topic's `logs` with `count` more partitions: evenly, and first in the emptiest record groups.
+
+        Record groups that the `offline` nodes leave without a majority are skipped, unless that is true of all.
+        """
+        available = [log for log, outbox in self.by_log.items() if not outbox.leader.lacks_majority(offline)]
         own, total = (
             Counter(present),
             Counter(chain.from_iterable(topic.logs for topic in self._topics.values())),
         )
-        loads, logs = sorted((own[log], total[log], log) for log in self.by_log), list(present)
+        loads, logs = sorted((own[log], total[log], log) for log in available or self.by_log), list(present)
         for _ in range(count):
             of_topic, of_all, log = loads[0]
             heapq.heapreplace(loads, (of_topic + 1, of_all + 1, log))

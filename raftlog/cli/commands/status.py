@@ -154,7 +154,12 @@ async def _until_healthy(operator: Operator, addresses: list[str], deadline: flo
     while True:
         answers = await cluster_statuses(operator, addresses)
         denied = any(isinstance(answer, Forbidden) for answer in answers.values())
-        if denied or cluster_problem(answers) is None or time.monotonic() + _REFRESH_SECONDS > deadline:
+        is_announced = all(group.leader for group in known_record_groups(answers.values()))
+        if (
+            denied
+            or (is_announced and cluster_problem(answers) is None)
+            or time.monotonic() + _REFRESH_SECONDS > deadline
+        ):
             return answers
         await asyncio.sleep(_REFRESH_SECONDS)
 

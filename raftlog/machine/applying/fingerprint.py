@@ -107,7 +107,7 @@ def modules_used_by(module: ModuleType) -> list[ModuleType]:
     used = [sys.modules[name] for name in _names_imported_by(module) if name in sys.modules]
     for value in _globals_of(module):
         # A package gains an attribute for each submodule that the process imports, such as a front end.
-        if isinstance(value, ModuleType) and value.__name__.startswith("statemachines.kv."):
+        if isinstance(value, ModuleType) and value.__name__.startswith("statemachines."):
             continue
         name = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None)
         if isinstance(name, str) and name in sys.modules:

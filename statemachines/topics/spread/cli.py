@@ -26,9 +26,9 @@ _POLL_SECONDS = 0.1
 )
 @click.pass_obj
 def spread(raftlog: Invocation, shards: int, replicas: int | None) -> None:
-    """Spread new partitions over several Raft groups, each with its own leader and nodes.
+    """Spread the partitions of new topics over several Raft groups, each with its own leader and nodes.
 
-    Existing partitions stay where they are, and record groups cannot be removed again. Every node must serve Kafka
+    Existing topics stay where they are, and record groups cannot be removed again. Every node must serve Kafka
     clients. The command needs the admin role, and repeating it changes nothing.
 
     Exit code 1: nothing was changed; 3: the groups do not all serve yet, so repeat the command.
@@ -60,7 +60,7 @@ def spread(raftlog: Invocation, shards: int, replicas: int | None) -> None:
             )
     raftlog.answer(
         {"name": name, "shards": shards},
-        f"{name} stores new partitions in {shards:,} record group{'s' * (shards > 1)}",
+        f"{name} stores new topics in {shards:,} record group{'s' * (shards > 1)}",
     )
 
 

@@ -1,5 +1,6 @@
 """A home with record groups, compared with unspread topics, whatever happens to the deliveries."""
 
+from importlib import import_module
 from itertools import count
 from random import Random
 
@@ -7,6 +8,7 @@ import msgspec
 import pytest
 
 from raftlog import Context
+from raftlog.machine.applying.fingerprint import sources
 from statemachines.topics import Topics, outboxes
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.errors import Code, TopicsError
@@ -173,6 +175,24 @@ def test_a_full_outbox_rejects_only_new_work_for_its_group(monkeypatch):
     )
     cluster.home.configure("b", {})
     cluster.home.delete("a")
+
+
+def test_new_partitions_avoid_a_group_without_a_majority():
+    cluster = Cluster(2)
+    home = cluster.home
+    for log, replicas in {1: (1, 2, 3), 2: (2, 3, 4)}.items():
+        home.announce_leader(CONTEXT, log, Leader(2, 3, replicas), {})
+    for node in (1, 2, 3):
+        home.announce(node, "host", 9092)
+        home.withdraw(node)
+        home.create(cluster.context(), f"{node}-down", 2, {})
+    assert [view.logs for view in home.topics()] == [[1, 2], [2, 2], [1, 2]]
+
+
+@pytest.mark.parametrize("machine", [Topics, RecordGroup])
+def test_the_fingerprint_does_not_depend_on_what_else_a_node_has_imported(machine):
+    front_end = import_module("statemachines.topics.kafka.front_end")
+    assert front_end not in dict(sources(machine))
 
 
 def test_retention_applies_in_record_groups():
