@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from jepsen_like.faults import LEADER
 from jepsen_like.real.nodes.cluster import ProcessCluster
+from raftlog.admin.codec import is_attached
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.core.split import public_name
 from raftlog.machine.shard_key import ShardKey, shard_of_key
@@ -38,7 +39,9 @@ class NodeNames:
             name = machine or self._first or public_name(views[0].name)
             named = [view for view in views if name == view.name]
             named = [
-                view for view in views if name == public_name(view.name) and not view.listed.retired
+                view
+                for view in views
+                if name == public_name(view.name) and not (view.listed.retired or is_attached(view.listed))
             ] or named
             if not named and any(status.serving for status in statuses):
                 raise ValueError(
