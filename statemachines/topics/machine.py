@@ -470,9 +470,12 @@ class Topics(Machine):
     # -- record groups (see `statemachines.topics.spread`)
 
     @command(errors=[TopicsError])
-    def announce_leader(self, context: Context, log: int, leader: Leader, ends: Ends) -> None:
+    def announce_leader(
+        self, context: Context, log: int, leader: Leader, ends: Ends, applied: int = 0
+    ) -> None:
         """Register a record group and its leader. After a restore, lower the committed offsets that exceed `ends`.
 
+        A new outbox begins above `applied`: a restored record group may be ahead of both the home and the clock.
         Only nodes should call this.
         """
         if self._active_version < 3 or log < 1:
@@ -482,7 +485,7 @@ class Topics(Machine):
         if log not in self._outboxes.by_log and self._outboxes.checkpoint.entry == context.index > 0:
             # The snapshot after this entry must name only record groups that take part in the checkpoint.
             raise TopicsError(Code.COORDINATOR_LOAD_IN_PROGRESS, "a backup is beginning: try again")
-        outbox = self._outboxes.announce(log, leader, context.log_time)
+        outbox = self._outboxes.announce(log, leader, max(context.log_time, applied))
         if not outbox.is_restoring:
             return
         outbox.is_restoring = False

@@ -188,11 +188,11 @@ class Outboxes:
 
     # -- record groups
 
-    def announce(self, log: int, leader: Leader, log_time: int) -> Outbox:
-        """Store a leader unless a later term is known. The first announcement registers the record group."""
+    def announce(self, log: int, leader: Leader, floor: int) -> Outbox:
+        """Store a leader unless a later term is known. The first announcement creates an outbox above `floor`."""
         if (outbox := self.by_log.get(log)) is None:
             outbox = self.by_log[log] = Outbox()
-            self._reset(log, log_time)
+            self._reset(log, floor)
         if leader.term >= outbox.leader.term:
             outbox.leader = leader
         return outbox
@@ -210,10 +210,10 @@ class Outboxes:
         for name in self._topics:
             self.define(name, known_after)
 
-    def _reset(self, log: int, log_time: int) -> None:
+    def _reset(self, log: int, floor: int) -> None:
         outbox = self.by_log[log]
         # Skip the numbers of a lost history, as `IdSource` does.
-        outbox.issued = max(outbox.issued, log_time)
+        outbox.issued = max(outbox.issued, floor)
         outbox.issue(Reset([topic.born for topic in self._topics.values() if log in topic.logs]))
 
     def _by_log(self, places: Mapping[str, Iterable[int]]) -> dict[int, Partitions]:

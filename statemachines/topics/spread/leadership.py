@@ -92,7 +92,9 @@ class RecordLeadership:
         node, ends = self._node, {}
         await node.catch_up(HOME)
         if log not in await node.call(HOME, Topics.record_groups):
-            await node.call(HOME, Topics.announce_leader, log, Leader(), {})
+            await node.catch_up(log)
+            receipt = await node.call(log, RecordGroup.receipt)
+            await node.call(HOME, Topics.announce_leader, log, Leader(), {}, receipt.applied)
         view = (await node.call(HOME, Topics.record_groups))[log]
         await self._courier.deliver({log: view.issued})
         if view.is_restoring:

@@ -151,6 +151,17 @@ def test_groups_from_different_moments_agree_after_a_restore(seed):
     assert not cluster.home.has_restoring_offsets("g")
 
 
+def test_a_home_resets_an_unknown_group_even_if_its_clock_is_behind():
+    cluster = Cluster(1)
+    cluster.home.create(cluster.context(), "lost", 1, {})
+    cluster.deliver()
+    cluster.home, cluster.sent, group = Topics(), [], cluster.groups[1]
+    cluster.home.announce_leader(Context(log_time=NOW // 2), 1, Leader(), {}, group.receipt().applied)
+    cluster.home.create(cluster.context(), "new", 1, {})
+    cluster.deliver()
+    assert list(group.partition_sizes()) == ["new"]
+
+
 def test_a_deleted_name_is_reserved_until_the_groups_confirm():
     cluster = Cluster(2)
     cluster.home.create(cluster.context(), "t", 2, {})
