@@ -6,6 +6,7 @@ import secrets
 import shutil
 import signal
 import ssl
+import sys
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -28,6 +29,7 @@ PORTS: tuple[Port, ...] = get_args(Port)
 ARCHIVE = "archive"
 _NODES = ("n1", "n2", "n3")
 _SHARDS = 3
+_RECORD_GROUPS = 2
 _POLL_SECONDS = 0.3
 _CLEANUP_SECONDS = 10.0
 
@@ -162,7 +164,7 @@ class Deployment:
     # -- processes
 
     async def start(self) -> None:
-        """Start all programs, and add the sharded store. Raises Violation."""
+        """Start all programs, add the sharded store, and spread the topics. Raises Violation."""
         await asyncio.gather(*(node.program.start() for node in self.all_nodes))
         for node in self.all_nodes:
             await self.wait_until_ready(node)
@@ -170,7 +172,13 @@ class Deployment:
         async def is_added() -> bool:
             return (await self.administer("machine", "add", f"{STORE}=kv", "--shards", str(_SHARDS)))[0] == 0
 
+        async def is_spread() -> bool:
+            return (await self.administer("topics", "spread", "--shards", str(_RECORD_GROUPS)))[0] == 0
+
         await until("the sharded store is added", is_added)
+        # An earlier release cannot spread, and gets the same loads on ordinary topics.
+        if self._python == sys.executable or (await self.raftlog("topics", "spread", "--help"))[0] == 0:
+            await until("the topics are spread", is_spread)
         await self.archiver.start()
         await self.proxy.start()
 

@@ -20,11 +20,12 @@ from jepsen_like.real.rehearsal.program import TIME_LIMIT
 from jepsen_like.real.rehearsal.report import LoadResult, Violation
 from jepsen_like.real.runs.clients import FIRST_AND_LAST_CLIENT, Clients, Connect
 from jepsen_like.workloads.http_client import HttpClient
-from jepsen_like.workloads.kafka_client import KafkaClient
+from jepsen_like.workloads.kafka_client import KafkaClient, TransactionalClient
 from jepsen_like.workloads.register import Registers
 from jepsen_like.workloads.rest_register import RestRegisters
 from jepsen_like.workloads.sql_append import SqlAppends, SqlDriver
 from jepsen_like.workloads.topic_log import TopicLog
+from jepsen_like.workloads.topic_transactions import TOPICS, TopicTransactions
 from jepsen_like.workloads.workload import Request, Workload
 from raftlog import CallFailed, CallUnknown, Client
 
@@ -95,6 +96,11 @@ def _kafka(deployment: Deployment, random: Random) -> KafkaClient:
     return KafkaClient(deployment.addresses("kafka"), "numbers", random, tls=tls, timeout=_CALL_SECONDS)
 
 
+def _transactional(deployment: Deployment, random: Random) -> TransactionalClient:
+    tls = deployment.ssl_context("app")
+    return TransactionalClient(deployment.addresses("kafka"), TOPICS, random, tls=tls, timeout=_CALL_SECONDS)
+
+
 LOADS: Mapping[str, Load] = {
     "store": Load(
         workload=RestRegisters,
@@ -116,6 +122,12 @@ LOADS: Mapping[str, Load] = {
     ),
     "topics": Load(
         workload=TopicLog, entrances={"kafka": _kafka}, is_write=lambda event: event.f == "append", rate=2
+    ),
+    "transactions": Load(
+        workload=TopicTransactions,
+        entrances={"kafka": _transactional},
+        is_write=lambda event: event.f == "commit",
+        rate=2,
     ),
 }
 
