@@ -120,7 +120,7 @@ def _measure(load: _Load, nodes: RaftlogNodes, share: Share, seconds: float) -> 
     "--nodes", "counts", type=click.IntRange(3, 32), multiple=True, default=[3, 6, 12], show_default=True
 )
 @click.option("--shards", type=click.IntRange(1, 256), default=12, show_default=True, help="Record groups.")
-@click.option("--rate", type=click.FloatRange(0.1), default=8.0, show_default=True, help="MB per second.")
+@click.option("--rate", type=click.FloatRange(0.1), default=6.0, show_default=True, help="MB per second.")
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
 @click.option(
     "--seconds", type=click.FloatRange(0.5), default=5.0, show_default=True, help="Duration of a round."

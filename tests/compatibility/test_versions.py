@@ -48,10 +48,14 @@ VERSIONS = {
     "raftlog/storage/directory/identity.py": segments.FORMAT,
     "raftlog/storage/result_log.py": result_log.FORMAT,
     "raftlog/storage/snapshots/manifest.py": f"{manifest.FORMAT}; {manifest.WITH_SHARED} with shared parts",
-    "raftlog/storage/directory/restored.py": f"{restored.FORMAT}; 2 with shared parts; 3 with placement; 4 with splits",
+    "raftlog/storage/directory/restored.py": (
+        f"{restored.FORMAT}; 2 with shared parts; 3 with placement; 4 with splits or attached groups"
+    ),
     "raftlog/storage/directory/new_addresses.py": new_addresses.FORMAT,
     "raftlog/storage/directory/skipped_commands.py": f"{skipped_commands.FORMAT}; 2 with multiple state machines",
-    "raftlog/storage/directory/group_list.py": f"{group_list.FORMAT}; 2 with placement; 3 with splits",
+    "raftlog/storage/directory/group_list.py": (
+        f"{group_list.FORMAT}; 2 with placement; 3 with splits or attached groups"
+    ),
     "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files",
     "raftlog/admin/backup/format.py": f"{backup.FORMAT}; {backup.LATER_FORMAT} from feature level {MARKS_BACKUPS}",
     "raftlog/client/cluster_file.py": local_cluster.FORMAT,

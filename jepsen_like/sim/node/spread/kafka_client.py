@@ -9,6 +9,7 @@ from jepsen_like.sim.node.kafka_brokers import SimBroker
 from jepsen_like.sim.node.world import World
 from raftlog.machine.calls import CallError
 from raftlog.testing.network import SimNetwork
+from raftlog.util.picklable_error import Portable
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.apis import APIS
 from statemachines.topics.kafka.schema import Message, read_message, write_message
@@ -32,7 +33,7 @@ _LATE_END = 0.3
 """The share of EndTxn requests that arrive after about the first batch of the next transaction."""
 
 
-class Rejected(Exception):
+class Rejected(Portable, Exception):
     """A request has ended with an error that Kafka's clients do not retry."""
 
     def __init__(self, api: str, code: int) -> None:
