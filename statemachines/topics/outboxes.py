@@ -43,7 +43,7 @@ class Leader(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RecordGroupView(msgspec.Struct, frozen=True, array_like=True):
-    """What the home knows about a record group."""
+    """A record group's announced leader, and the progress of its outbox."""
 
     leader: Leader
     issued: int

@@ -7,7 +7,7 @@ from tests.statemachines.topics.brokers import brokers
 
 @pytest.fixture(scope="module", params=[0, pytest.param(3, marks=pytest.mark.slow)], ids=["home", "spread"])
 def address(tmp_path_factory, request):
-    """Of the only broker, which leads. Clients must see no difference if topics are spread."""
+    """The address of the only broker. Clients must see no difference if topics are spread."""
     with brokers(tmp_path_factory.mktemp("topics"), record_groups=request.param) as (found,):
         yield found
 
