@@ -17,7 +17,7 @@ import msgspec
 from raftlog.client.address_picker import AddressPicker
 from raftlog.client.engine import pending_calls
 from raftlog.client.engine.connection import Connection
-from raftlog.client.engine.expiry import ExpiryTimer
+from raftlog.client.engine.expiry import TICK, ExpiryTimer
 from raftlog.client.engine.pending_calls import (
     COMMAND,
     EXPIRED,
@@ -60,6 +60,8 @@ _running_loop = asyncio._get_running_loop
 EXECUTED = (Kind.OK, Kind.ERROR)
 _INITIAL_BACKOFF = 0.02
 _MAX_BACKOFF = 0.25
+_MAX_RESPONSE_MARGIN = 0.25
+"""The max seconds before its deadline in which a rejected command is no longer sent."""
 
 
 class Successors(Protocol):
@@ -123,7 +125,9 @@ class Engine:
             ordered=self.ordered,
             on_rejected=self._on_session_rejected,
         )
-        self._frames = FrameBuilder(options, self._queues, self._in_flight, self._sessions, self._resolve)
+        self._frames = FrameBuilder(
+            options, self._queues, self._in_flight, self._sessions, self._resolve, self._hold_if_late
+        )
         self._closed = False
         self._misrouted: list[PendingCall] = []
         """Calls for another state machine that were routed here before the directory was known.
@@ -755,7 +759,22 @@ class Engine:
         """Queue the call again after `delay` seconds or, if that is 0, with exponential backoff."""
         call.tries += 1
         delay = delay or min(_INITIAL_BACKOFF * 2 ** min(call.tries, 10), _MAX_BACKOFF)
-        self._retry_queue.retry_after(call, delay * (0.75 + self._random.random() / 2))
+        pause = delay * (0.75 + self._random.random() / 2)
+        if call.deadline and call.level is COMMAND and not call.uncertain:
+            # A command that is in flight at its deadline has an unknown outcome. So the last attempt starts a little
+            # early, and leaves time for another rejection.
+            margin, remaining = min(delay / 4, _MAX_RESPONSE_MARGIN), call.deadline - self._loop.time()
+            call.send_by = call.deadline - margin
+            if pause <= remaining:
+                pause = min(pause, remaining - 2 * margin)
+        self._retry_queue.retry_after(call, pause)
+
+    def _hold_if_late(self, call: PendingCall) -> bool:
+        """Keep a rejected command back until it expires, if its `send_by` has passed. Return whether it was kept."""
+        if call.uncertain or self._loop.time() <= call.send_by:
+            return False
+        self._retry_queue.retry_after(call, call.deadline - call.send_by + TICK)
+        return True
 
     def _requeue(self, calls: Sequence[PendingCall]) -> None:
         self._queues.queue_again(calls)
@@ -838,6 +857,7 @@ class FrameBuilder:
     """
 
     __slots__ = (
+        "_hold_if_late",
         "_in_flight",
         "_limits",
         "_queues",
@@ -857,8 +877,10 @@ class FrameBuilder:
         in_flight: CallsInFlight,
         sessions: SessionKeeper,
         resolve: Callable[[PendingCall, Result], None],
+        hold_if_late: Callable[[PendingCall], bool],
     ) -> None:
         self._limits = options.limits
+        self._hold_if_late = hold_if_late
         self._queues = queues
         self._in_flight = in_flight
         self._sessions = sessions
@@ -962,6 +984,8 @@ class FrameBuilder:
             if call.state is not _QUEUED:
                 self._queues.finished -= 1
                 continue
+            if call.send_by and self._hold_if_late(call):
+                continue
             (commands if call.level is COMMAND else queries).append(call)
             room -= 1
             size -= call.size
@@ -986,6 +1010,9 @@ class FrameBuilder:
             if call.state is not _QUEUED:
                 queue.popleft()
                 self._queues.finished -= 1
+                continue
+            if call.send_by and self._hold_if_late(call):
+                queue.popleft()
                 continue
             # A retry keeps its sequence number, so that the session table can deduplicate it. Other commands need
             # one.

@@ -65,6 +65,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The fallback result of a command that is known to have been applied, used if a retry gets no result."""
     tries: int = 0
     """The number of delayed retries so far, which determines the backoff."""
+    send_by: float = 0.0
+    """The latest time for another attempt of a rejected command; 0 for no limit."""
     last_refusal: Refusal | None = None
     """The most recent rejection, which explains a timeout."""
     key_call_hash: int = 0

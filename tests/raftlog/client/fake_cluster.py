@@ -283,11 +283,11 @@ class FakeCluster:
                 raise error
 
 
-def refuse(result: Result) -> Callable[[Sequence[Command], Done], bool]:
+def refuse(result: Result, *, seconds: float = 0.001) -> Callable[[Sequence[Command], Done], bool]:
     """An `intercept` that answers everything with one result."""
 
     def intercept(commands: Sequence[Command], done: Done) -> bool:
-        asyncio.get_running_loop().call_later(0.001, lambda: done([result] * len(commands)))
+        asyncio.get_running_loop().call_later(seconds, lambda: done([result] * len(commands)))
         return True
 
     return intercept

@@ -263,6 +263,20 @@ async def test_a_passed_deadline_names_the_last_refusal_of_a_call_under_way(
 
 
 @client_test()
+async def test_a_command_that_is_rejected_until_its_deadline_fails(
+    cluster: FakeCluster, client: Client
+) -> None:
+    await client.call(Register.add, "first")
+    full = refusal(Kind.FAILED, "the disk is full", retry_after=1_000_000)
+    cluster.node.intercept = refuse(full, seconds=0.1)
+    for hundredths in range(50, 300, 3):
+        with pytest.raises(Failed, match="the disk is full"):
+            await client.options(deadline=hundredths / 100).call(Register.add, "x")
+    cluster.node.intercept = lambda commands, done: False
+    assert await client.call(Register.add, "last") == 2
+
+
+@client_test()
 async def test_a_query_is_never_unknown(cluster: FakeCluster, client: Client) -> None:
     cluster.node.delay = lambda: 5.0
     with pytest.raises(Failed, match="a query changes nothing"):
