@@ -52,6 +52,8 @@ class NodeContext(Protocol):
     """The states that a split has restored for its children, by snapshot and by the factory of the state machine."""
     snapshot_slots: asyncio.Semaphore
     """Held while a snapshot is built, to limit how many groups build snapshots concurrently."""
+    any_leader_changed: asyncio.Event
+    """Wakes its current waiters when the role, term or leader of any replica changes."""
 
     @property
     def cluster_id(self) -> ClusterId: ...
@@ -97,6 +99,7 @@ class GroupContext:
         self.offload = node.offload
         self.snapshot_builder = node.snapshot_builder
         self.snapshot_slots = node.snapshot_slots
+        self.any_leader_changed = node.any_leader_changed
         self.copies = node.copies
         self.restored_states = node.restored_states
         self.archived = node.archived

@@ -252,6 +252,7 @@ class Node:
         self._on_ready = on_ready
         self.scheduler = Scheduler(clock.monotonic, FULL_RUN_HEARTBEATS * self.settings.heartbeat)
         self.snapshot_slots = asyncio.Semaphore(_MAX_CONCURRENT_SNAPSHOTS)
+        self.any_leader_changed = asyncio.Event()
         self._retention = retention or Retention()
         self._skipped = by_group(skipped)
         self._started = False

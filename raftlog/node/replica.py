@@ -347,8 +347,9 @@ class Replica:
         await self._leader_changed.wait()
 
     def wake_leadership_watchers(self) -> None:
-        self._leader_changed.set()
-        self._leader_changed.clear()
+        for changed in (self._leader_changed, self.context.any_leader_changed):
+            changed.set()
+            changed.clear()
 
     # -- runs
 

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Never, ParamSpec, TypeVar
@@ -44,6 +44,8 @@ CURRENT_PERMIT: ContextVar[Permit | None] = ContextVar("client of a front end", 
 
 _ABSENT_SECONDS = 0.25
 """How long `wait_for_change` waits for a group that does not run here."""
+_RECHECK_SECONDS = 1.0
+"""The longest wait for a leader change. A new replica can lead before calls may use it, and no event says when."""
 
 
 class MemberInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -289,6 +291,15 @@ class OwnNode:
             await asyncio.sleep(_ABSENT_SECONDS)
         else:
             await node.wait_for_change(self._group)
+
+    async def wait_for_any_leader_change(self) -> None:
+        """Wait until this node may have begun or ceased to lead any group. Call this in a loop."""
+        if (node := self._node()) is None:
+            await asyncio.sleep(_ABSENT_SECONDS)
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_RECHECK_SECONDS):
+                await node.any_leader_changed.wait()
 
     def feature_level(self, group: int) -> int:
         """Return the feature level that all members of the group support; 0 if the group does not run here."""

@@ -46,7 +46,7 @@ _DIRECT_RETRY_SECONDS = 10.0
 PACKETS_PER_RECEIPT = 6
 """How often a paced lane asks for a receipt. At most twice as many counted packets are unread."""
 _QUIET_SECONDS = 0.2
-"""A packet after such a pause does not count towards a receipt: even a busy receiver keeps up with that rate."""
+"""Each such time without sending takes a packet off the count: even a busy receiver keeps up with that rate."""
 
 
 class GrpcTransport:
@@ -423,7 +423,7 @@ class Sender:
 
     async def _send_frames(self, call: grpc.aio.StreamStreamCall[bytes, bytes]) -> None:
         """Write the queued frames to the gRPC stream. Return once the queue is finished and empty."""
-        clock, counted = asyncio.get_running_loop().time, 0
+        clock, counted = asyncio.get_running_loop().time, 0.0
         try:
             async with asyncio.timeout(None) as stalled:
                 # The timer covers only the write, which blocks only while the peer's buffers are full.
@@ -435,8 +435,8 @@ class Sender:
                         if not frames:
                             return
                         stall.restart()
-                        counted += clock() - idle_since < _QUIET_SECONDS
-                        if counted < PACKETS_PER_RECEIPT or not self._is_paced():
+                        counted = max(counted + 1 - (clock() - idle_since) / _QUIET_SECONDS, 0)
+                        if counted <= PACKETS_PER_RECEIPT - 1 or not self._is_paced():
                             await call.write(encode_packet(frames))
                         else:
                             counted = 0

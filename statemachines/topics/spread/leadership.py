@@ -16,7 +16,7 @@ from statemachines.topics.transactions import TopicPartition
 
 T = TypeVar("T")
 
-_POLL_SECONDS, _UNSPREAD_POLL_SECONDS = 0.1, 0.5
+_RETRY_SECONDS = 0.1
 _REPLICAS_SECONDS = 2.0
 """How often a leader checks whether its group's replicas have moved."""
 _HANDOVER_SECONDS = 1.0
@@ -47,7 +47,7 @@ class RecordLeadership:
         """
         if log == HOME:  # without a leader of the home, the front end closes all connections
             return await call
-        timeout = asyncio.timeout(None)
+        timeout = asyncio.timeout(None if self._node.leader(log) == self._node.id else _HANDOVER_SECONDS)
         try:
             async with timeout:
                 self._waits[timeout] = log
@@ -75,7 +75,7 @@ class RecordLeadership:
                 for timeout, log in self._waits.items():
                     if log not in terms and timeout.when() is None:
                         timeout.reschedule(asyncio.get_running_loop().time() + _HANDOVER_SECONDS)
-                await asyncio.sleep(_POLL_SECONDS if logs else _UNSPREAD_POLL_SECONDS)
+                await node.wait_for_any_leader_change()
 
     async def _keep_announced(self, log: int, term: int) -> None:
         announced = None
@@ -85,7 +85,7 @@ class RecordLeadership:
                 with suppress(CallError, TopicsError):
                     await self._announce(log, leader)
                     announced = leader
-            await asyncio.sleep(_REPLICAS_SECONDS if leader == announced else _POLL_SECONDS)
+            await asyncio.sleep(_REPLICAS_SECONDS if leader == announced else _RETRY_SECONDS)
 
     async def _announce(self, log: int, leader: Leader) -> None:
         """Apply the outstanding instructions, which may include a `Reset`, and only then invite clients."""
