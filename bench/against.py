@@ -9,7 +9,15 @@ import msgspec
 import uvloop
 
 from bench.cluster import RaftlogNodes
-from bench.command import command, directory_option, json_option, print_result, scratch_directory, table
+from bench.command import (
+    command,
+    direct_option,
+    directory_option,
+    json_option,
+    print_result,
+    scratch_directory,
+    table,
+)
 from bench.figures import Range, range_of
 from bench.interleaving import Sample, run_interleaved, speed_ratio
 from bench.raftlog_target import RaftlogTarget
@@ -83,7 +91,7 @@ def _comparison(load: Workload, here: Sequence[Sample], there: Sequence[Sample])
     help="Run this workload instead of the default write workloads; may be repeated.",
 )
 @click.option("--history", is_flag=True, help="Let this checkout's store keep 100,000 past versions.")
-@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@direct_option
 @click.option("--clients", is_flag=True, help="Compare the clients instead, both on this checkout's nodes.")
 @directory_option
 @json_option

@@ -23,6 +23,7 @@ command: Final = partial(click.command, context_settings={"help_option_names": [
 json_option: Final = click.option(
     "--json", "wants_json", is_flag=True, help="One JSON document instead of tables."
 )
+direct_option: Final = click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
 directory_option: Final = click.option(
     "--dir",
     "place",

@@ -15,7 +15,7 @@ import click
 import msgspec
 
 from bench.cluster import RaftlogNodes
-from bench.command import as_json, command, directory_option, json_option, scratch_directory
+from bench.command import as_json, command, direct_option, directory_option, json_option, scratch_directory
 from bench.etcd import EtcdNodes
 from bench.processes import START_SECONDS
 from bench.workload import KEYS, VALUE, percentile
@@ -187,7 +187,7 @@ def _election_times(logs: pathlib.Path, since: float) -> tuple[float | None, flo
 @click.option(
     "--transfer", is_flag=True, help="Have the leader hand over every second instead of killing it."
 )
-@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@direct_option
 @click.option("--etcd", is_flag=True, help="Also kill the leader of an etcd cluster in each round.")
 @directory_option
 @json_option

@@ -25,6 +25,7 @@ from bench.cluster import RaftlogNodes, wait_for_status
 from bench.command import (
     ProgressBar,
     command,
+    direct_option,
     directory_option,
     json_option,
     print_result,
@@ -481,7 +482,7 @@ def _tables(report: Report) -> Iterator[RenderableType]:
 @click.option(
     "--rate", type=click.IntRange(min=1), default=300, show_default=True, help="Max calls per second."
 )
-@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@direct_option
 @click.option("--seed", default=0, show_default=True, help="The seed of the clients' calls.")
 @click.option(
     "--logs",

@@ -21,6 +21,7 @@ from bench.cluster import RaftlogNodes
 from bench.command import (
     ProgressBar,
     command,
+    direct_option,
     directory_option,
     json_option,
     print_result,
@@ -120,10 +121,13 @@ def allocated_bytes(directory: pathlib.Path) -> int:
     return total
 
 
-@command()
-@click.option(
+nodes_option = click.option(
     "--nodes", "counts", type=click.IntRange(3, 32), multiple=True, default=[3, 6, 12], show_default=True
 )
+
+
+@command()
+@nodes_option
 @click.option("--shards", type=click.IntRange(1, 256), default=12, show_default=True)
 @click.option("--rounds", type=click.IntRange(1), default=3, show_default=True)
 @click.option(
@@ -133,7 +137,7 @@ def allocated_bytes(directory: pathlib.Path) -> int:
     show_default=True,
     help="Duration of each load in a round.",
 )
-@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@direct_option
 @directory_option
 @json_option
 def main(

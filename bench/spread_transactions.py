@@ -10,18 +10,20 @@ import msgspec
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
+from bench.cluster import RaftlogNodes
 from bench.command import (
     ProgressBar,
     command,
+    direct_option,
     directory_option,
     json_option,
     print_result,
     scratch_directory,
     table,
 )
-from bench.processes import START_SECONDS, python
-from raftlog.admin.local_cluster import LocalCluster
-from statemachines.topics.cli import MACHINE
+from bench.processes import START_SECONDS
+from bench.spreading import spread
+from bench.topics import BROKER_FLAGS
 from statemachines.topics.settings import SPREAD
 
 _GROUPS = 3
@@ -71,25 +73,20 @@ def _measure(addresses: str, rounds: int, bar: ProgressBar) -> list[Cost]:
     return costs
 
 
-async def _run(directory: pathlib.Path, flags: list[str], rounds: int, bar: ProgressBar) -> list[Cost]:
-    async with LocalCluster(directory, nodes=3, machine=MACHINE, flags=flags, front_end_port=0) as cluster:
-        await cluster.until_serving()
-        spreading = python("raftlog", "topics", "spread", f"--shards={_GROUPS}", f"--dir={directory}")
-        process = await asyncio.create_subprocess_exec(*spreading, stdout=asyncio.subprocess.DEVNULL)
-        if await process.wait():
-            raise click.ClickException("`raftlog topics spread` has failed")
-        return await asyncio.to_thread(_measure, ",".join(cluster.front_ends), rounds, bar)
-
-
 @command()
 @click.option("--rounds", type=click.IntRange(1), default=9, show_default=True)
-@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@direct_option
 @directory_option
 @json_option
 def main(rounds: int, direct: bool, place: pathlib.Path | None, wants_json: bool) -> None:
     """Time one producer's transactions on three partitions: in the home, in one record group, and in three."""
-    with ProgressBar() as bar, scratch_directory(place) as directory:
-        costs = asyncio.run(_run(directory, ["--direct-port=0"] if direct else [], rounds, bar))
+    flags = [*BROKER_FLAGS, *(["--direct-port=0"] if direct else [])]
+    with (
+        ProgressBar() as bar,
+        scratch_directory(place) as directory,
+        RaftlogNodes(directory, flags=flags) as nodes,
+    ):
+        costs = _measure(asyncio.run(spread(nodes.addresses, _GROUPS)), rounds, bar)
     columns = ["home ms", "one group ms", "three groups ms", "to home", "to one group"]
     shown = table("Transactions", ["records"], columns)
     for cost in costs:

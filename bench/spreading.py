@@ -21,13 +21,21 @@ from bench.cluster import RaftlogNodes
 from bench.command import (
     ProgressBar,
     command,
+    direct_option,
     directory_option,
     json_option,
     print_result,
     scratch_directory,
     table,
 )
-from bench.shards import SETUP_SECONDS, allocated_bytes, processor_seconds, wait_for_preferred_leaders
+from bench.shards import (
+    SETUP_SECONDS,
+    allocated_bytes,
+    nodes_option,
+    processor_seconds,
+    wait_for_preferred_leaders,
+)
+from bench.topics import BROKER_FLAGS, brokers_of
 from raftlog import Client
 from raftlog.admin import Operator
 from raftlog.admin.machines import attach_groups
@@ -60,10 +68,9 @@ async def spread(addresses: Sequence[str], shards: int) -> str:
         await attach_groups(members, "topics", spec_of_class(RecordGroup), shards, timeout=SETUP_SECONDS)
         await wait_for_preferred_leaders(members)
         while True:
-            groups, brokers = await client.call(Topics.record_groups), await client.call(Topics.brokers)
-            announced = [group for group in groups.values() if group.leader.node]
-            if (len(announced), len(brokers)) == (shards, len(addresses)):
-                return ",".join(f"{broker.host}:{broker.port}" for broker in brokers)
+            groups = await client.call(Topics.record_groups)
+            if sum(bool(group.leader.node) for group in groups.values()) == shards:
+                return await brokers_of(addresses)
             await asyncio.sleep(0.2)
 
 
@@ -116,16 +123,14 @@ def _measure(load: _Load, nodes: RaftlogNodes, share: Share, seconds: float) -> 
 
 
 @command()
-@click.option(
-    "--nodes", "counts", type=click.IntRange(3, 32), multiple=True, default=[3, 6, 12], show_default=True
-)
+@nodes_option
 @click.option("--shards", type=click.IntRange(1, 256), default=12, show_default=True, help="Record groups.")
 @click.option("--rate", type=click.FloatRange(0.1), default=6.0, show_default=True, help="MB per second.")
 @click.option("--rounds", type=click.IntRange(1), default=5, show_default=True)
 @click.option(
     "--seconds", type=click.FloatRange(0.5), default=5.0, show_default=True, help="Duration of a round."
 )
-@click.option("--direct", is_flag=True, help="Give the nodes direct ports.")
+@direct_option
 @directory_option
 @json_option
 def main(
@@ -140,7 +145,7 @@ def main(
 ) -> None:
     """Measure the busiest node's processor time and disk space, as a ratio to the first cluster size."""
     shares = [Share(nodes) for nodes in counts]
-    flags = ["--machine=topics", "--front-end=127.0.0.1:0", *(["--direct-port=0"] if direct else [])]
+    flags = [*BROKER_FLAGS, *(["--direct-port=0"] if direct else [])]
     with ExitStack() as stack, ProgressBar() as bar:
         directories = [stack.enter_context(scratch_directory(place)) for _ in counts]
         runs = []
@@ -169,6 +174,8 @@ def main(
             str(share.disk_bytes >> 20),
             f"{share.disk_bytes / first.disk_bytes:.2f}",
         )
+    if any(statistics.median(share.mb_per_second) < 0.9 * rate for share in shares):
+        shown.caption = "This host did not hold the rate: lower --rate, or compare fewer clusters at once."
     print_result(shares, [shown], wants_json=wants_json)
 
 
