@@ -76,18 +76,19 @@ class RecordRequests:
             raise
 
     async def _route(self, request: Message, parts: list[tuple[str, dict[str, Any]]]) -> None:
-        """Add `log` to each spread partition, and for a transactional batch `claim` and perhaps `rejection`."""
+        """Add `log` and perhaps `rejection` to each spread partition, and `claim` for a transactional batch."""
         logs = await self._routing.locator.locate((topic, part["partition"]) for topic, part in parts)
         by_claim: dict[Claim, dict[TopicPartition, Log]] = {}
         for topic, part in parts:
             if (log := logs.get(place := (topic, part["partition"]))) is None:
                 continue
             part["log"], data = log, part["records"] or b""
-            if (
-                request["transactional_id"]
-                and len(data) >= HEADER_BYTES
-                and self._routing.leadership.serves(log)
-            ):
+            if not self._routing.leadership.serves(log):
+                # Even if this node leads a moment later: a batch without admission would fail its transaction.
+                part["rejection"] = TopicsError(
+                    Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition"
+                )
+            elif request["transactional_id"] and len(data) >= HEADER_BYTES:
                 if (head := Batch.read(data)).is_transactional:
                     part["claim"] = Claim(request["transactional_id"], head.producer, head.epoch)
                     by_claim.setdefault(part["claim"], {})[place] = log
