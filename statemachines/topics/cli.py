@@ -234,12 +234,17 @@ def _topic_row(topic: dict[str, Any]) -> tuple[str, ...]:
 @click.option("--abort", "id", metavar="ID", help="Abort the open transaction of this transactional id.")
 @click.pass_obj
 def transactions(raftlog: Invocation, id: str | None) -> None:
-    """List the open transactions, oldest first. They block consumers that use read_committed."""
+    """List the open transactions, oldest first. They block consumers that use read_committed.
+
+    On spread topics, an ended transaction blocks them until its record groups have followed. A warning names each
+    record group with undelivered instructions.
+    """
     with raftlog.connect(Topics) as client:
         open_transactions = client.call(Topics.transactions, None if id is None else [id], only_open=True)
         if id is None:
             described = [_describe(transaction) for transaction in open_transactions]
             raftlog.answer(described, "\n".join(map(_line, described)) or "no transaction is open")
+            _warn_of_undelivered(raftlog, client)
             return
         if not open_transactions:
             raise raftlog.refuse(
@@ -250,6 +255,20 @@ def transactions(raftlog: Invocation, id: str | None) -> None:
         except TopicsError as error:
             raise raftlog.refuse(error.reason) from None
     raftlog.answer({"id": id, "aborted": True}, f"aborted the transaction of {id!r}")
+
+
+def _warn_of_undelivered(raftlog: Invocation, client: BlockingClient) -> None:
+    # Nodes of earlier releases have no spread topics, and lack the query `record_groups`.
+    if raftlog.past is not None or not any(view.logs for view in client.call(Topics.topics)):
+        return
+    home = raftlog.machine_name(client, Topics)
+    views = client.call(Topics.record_groups)
+    if late := [f"{home}.{log} ({view.pending:,})" for log, view in views.items() if view.pending]:
+        click.echo(
+            f"warning: undelivered instructions wait for {', '.join(late)}, so ended transactions may still block "
+            "readers there. Up to a second is normal: `raftlog status` shows the age",
+            err=True,
+        )
 
 
 def _describe(transaction: Transaction) -> dict[str, Any]:

@@ -8,7 +8,7 @@ delayed in the network, the producer resends it on a new connection and continue
 next transaction halfway (KAFKA-17754), so requests on a producer's older connections are dropped.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -45,7 +45,7 @@ _STATES = {
     State.ABORTED: "CompleteAbort",
 }
 _TRANSITIONAL_STATES = ("PrepareCommit", "PrepareAbort", "PrepareEpochFence", "Dead")
-"""Kafka's transitional states. They are valid in filters, but no transaction here is ever in them."""
+"""Kafka's transitional states. All are valid in filters. The first two occur while a record group lacks a marker."""
 _FENCED_VERSION, _INIT_FENCED_VERSION = 2, 4
 """The first versions that know PRODUCER_FENCED: of most transaction requests, and of InitProducerId."""
 _RENEWING_VERSION = 5
@@ -241,6 +241,13 @@ class TransactionRequests:
             self._notifier.notify(place)
 
 
+class _Ending(NamedTuple):
+    """Kafka's state for a decided transaction, and the partitions that lack their markers."""
+
+    state: str
+    partitions: dict[str, list[int]]
+
+
 class TransactionAdmin:
     """Handles the requests with which admin tools list transactions and producers, and abort hanging transactions."""
 
@@ -258,12 +265,14 @@ class TransactionAdmin:
         now = self._node.log_time(self._log) or 0
         with self._node.unchecked():
             known = await self._node.call(self._log, Topics.transactions)
+        ending = await self._ending()
+        described = ((transaction, _describe(transaction, ending)) for transaction in known)
         listed = [
-            _describe(transaction)
-            for transaction in known
-            if (not states or _STATES[transaction.state] in states)
+            description
+            for transaction, description in described
+            if (not states or description["state"] in states)
             and (not producers or transaction.producer in producers)
-            and (request["longer_ms"] < 0 or _open_ms(transaction, now) > request["longer_ms"])
+            and (request["longer_ms"] < 0 or 0 <= description["began"] < now // 1000 - request["longer_ms"])
             and self._node.may_read(TRANSACTION + transaction.id)
         ]
         return {"unknown_states": unknown, "transactions": listed}
@@ -274,7 +283,9 @@ class TransactionAdmin:
         async def describe(id: str) -> Message:
             await self._check_leader(Code.NOT_COORDINATOR)
             transactions = await self._node.call(self._log, Topics.transactions, [id])
-            return _describe(transactions[0]) if transactions else {"error": Code.TRANSACTIONAL_ID_NOT_FOUND}
+            if not transactions:
+                return {"error": Code.TRANSACTIONAL_ID_NOT_FOUND}
+            return _describe(transactions[0], await self._ending())
 
         codes = {"no_answer": Code.NOT_COORDINATOR, "forbidden": Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED}
         answers = [
@@ -326,6 +337,20 @@ class TransactionAdmin:
                     )
                 await self._node.call(self._log, Topics.abort_transaction, transaction.id, transaction.count)
                 await self._routing.courier.wait_for(transaction_subject(transaction.id))
+
+    async def _ending(self) -> dict[int, _Ending]:
+        """Return the decided transactions that still block readers in a record group, by producer id."""
+        if not (markers := await self._routing.courier.undelivered_markers()):
+            return {}
+        with self._node.unchecked():
+            names = {view.born: view.name for view in await self._node.call(self._log, Topics.topics)}
+        ending: dict[int, _Ending] = {}
+        for marker in markers:
+            state = "PrepareCommit" if marker.commit else "PrepareAbort"
+            partitions = ending.setdefault(marker.producer, _Ending(state, {})).partitions
+            for born in sorted(marker.partitions.keys() & names.keys()):
+                partitions.setdefault(names[born], []).extend(marker.partitions[born])
+        return ending
 
     async def _check_leader(self, code: Code) -> None:
         if not await self._routing.leads(self._log):
@@ -392,19 +417,18 @@ class ProducerTracker:
         return note
 
 
-def _open_ms(transaction: Transaction, now: int) -> int:
-    return (now - transaction.changed) // 1000 if transaction.state is State.OPEN else -1
-
-
-def _describe(transaction: Transaction) -> Message:
+def _describe(transaction: Transaction, ending: Mapping[int, _Ending]) -> Message:
+    is_open = transaction.state is State.OPEN
+    unmarked = None if is_open else ending.get(transaction.producer)
+    state, partitions = unmarked or (_STATES[transaction.state], transaction.partitions)
     return {
         "transactional_id": transaction.id,
-        "state": _STATES[transaction.state],
+        "state": state,
         "timeout_ms": transaction.timeout_ms,
-        "began": transaction.changed // 1000 if transaction.state is State.OPEN else -1,
+        "began": transaction.changed // 1000 if is_open or unmarked else -1,
         "producer": transaction.producer,
         "epoch": transaction.epoch,
-        "topics": [{"name": name, "partitions": numbers} for name, numbers in transaction.partitions.items()],
+        "topics": [{"name": name, "partitions": numbers} for name, numbers in partitions.items()],
     }
 
 

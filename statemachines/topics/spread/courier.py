@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from raftlog import CallError, OwnNode
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.instructions import HOME, Receipt
+from statemachines.topics.instructions import HOME, Marker, Receipt
 from statemachines.topics.machine import Topics
 from statemachines.topics.record_group import RecordGroup
 
@@ -68,6 +68,21 @@ class Courier:
                 f"the change is decided, and reaches {name} once that group responds: see `raftlog status`"
             )
             raise Undelivered(Code.REQUEST_TIMED_OUT, reason)
+
+    async def undelivered_markers(self) -> list[Marker]:
+        """Return the markers that this node does not know to be applied. This asks no record group."""
+        node, markers = self._node, list[Marker]()
+        with node.unchecked():
+            views = await node.call(HOME, Topics.record_groups) if node.attached_groups else {}
+            for log, view in views.items():
+                seen = max(view.confirmed, self._receipts[log].applied)
+                while seen < view.issued and (
+                    run := await node.call(HOME, Topics.next_instructions, log, seen)
+                ):
+                    instructions = (issued.instruction for issued in run.instructions)
+                    markers += (each for each in instructions if isinstance(each, Marker))
+                    seen = run.instructions[-1].number
+        return markers
 
     async def run(self) -> None:
         """Deliver what no request waits for, and trim the outboxes, whenever this node leads the home."""

@@ -6,6 +6,7 @@ import pytest
 
 from raftlog import BlockingClient
 from statemachines.topics import Topics
+from statemachines.topics.outboxes import Leader
 from tests.support.processes import raftlog, serving_node
 
 
@@ -22,3 +23,7 @@ def test_spreading_needs_front_ends_and_waits_for_the_groups(tmp_path) -> None:
         assert json.loads(spread.out) == {"name": "events", "shards": 2}
         with BlockingClient([node]) as client:
             assert list(client.call(Topics.record_groups)) == [1, 2]
+            client.call(Topics.announce_leader, 3, Leader(), {})  # a record group that never responds
+            client.call(Topics.create, "orders", 3, {})
+        listed = raftlog("topics", "transactions", "--node", node, "--json")
+        assert (json.loads(listed.out), "events.3 (2)" in listed.err) == ([], True), listed.err

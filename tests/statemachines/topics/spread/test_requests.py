@@ -1,0 +1,77 @@
+"""Kafka requests while a record group elects a leader or lags behind its home, in virtual time."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from statemachines.topics import Topics
+from statemachines.topics.errors import Code
+from statemachines.topics.kafka.notifier import ChangeNotifier
+from statemachines.topics.kafka.record_requests import RecordRequests
+from statemachines.topics.kafka.routing import Routing
+from statemachines.topics.kafka.transaction_requests import TransactionAdmin
+from statemachines.topics.outboxes import transaction_subject
+from statemachines.topics.record_group import RecordGroup
+from statemachines.topics.transactions import Claim
+from tests.integration.spreading.copier import TRANSACTIONAL, running
+from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.statemachines.topics.record_batches import batch
+from tests.support.cluster import cluster_test, leader_of
+from tests.support.placement import add_attached, group_leader
+
+pytestmark = pytest.mark.medium
+
+
+@asynccontextmanager
+async def record_leader(world):
+    """Yield the routing of the node that leads all partitions of `t`, and a producer's claim."""
+    (group,) = await add_attached(world, "topics", RecordGroup, 1, replicas=2)
+    routing = Routing(own_node_at(world, group_leader(world, group), 0))
+    async with running(routing.leadership.run(lambda place: None)):
+        await asyncio.sleep(2)
+        await routing.node.call(0, Topics.create, "t", 8, {})
+        await routing.courier.wait_for("t")
+        begun = await routing.node.call(0, Topics.init_transactions, Claim("till", -1, -1), 60_000)
+        assert routing.leadership.serves(1)
+        yield routing, Claim("till", begun.producer, begun.epoch)
+
+
+async def produce(routing, data, partitions, id=None):
+    topics = [{"name": "t", "partitions": [{"partition": at, "records": data} for at in range(partitions)]}]
+    handle = RecordRequests(routing, ChangeNotifier()).producer_handler()
+    response = await handle({"version": 12, "transactional_id": id, "topics": topics})
+    return [part.get("error", Code.NONE) for part in response["topics"][0]["partitions"]]
+
+
+@cluster_test(machine=Topics)
+async def test_a_batch_that_arrives_just_before_the_election_can_be_retried(world, monkeypatch):
+    async with record_leader(world) as (routing, claim):
+        before_election = iter([False])
+        monkeypatch.setattr(routing.leadership, "serves", lambda log: next(before_election, True))
+        data = batch(b"x", producer=claim.producer, epoch=claim.epoch, sequence=0, attributes=TRANSACTIONAL)
+        assert await produce(routing, data, 1, claim.id) == [Code.NOT_LEADER_OR_FOLLOWER]
+        assert await produce(routing, data, 1, claim.id) == [Code.NONE]
+
+
+@cluster_test(machine=Topics)
+async def test_a_transaction_is_complete_only_once_its_markers_are_written(world):
+    async def shown():
+        (described,) = (await admin.describe({"ids": ["till"]}))["transactions"]
+        listed = await admin.list({"states": [described["state"]], "producers": [], "longer_ms": -1})
+        assert [each["state"] for each in listed["transactions"]] == [described["state"]]
+        return described["state"], described["topics"]
+
+    async with record_leader(world) as (_, claim):
+        home = Routing(own_node_at(world, leader_of(world), 0))
+        admin = TransactionAdmin(home)
+        for count, outcome in enumerate(("Commit", "Abort")):
+            await home.node.call(0, Topics.add_to_transaction, claim, [("t", 7)], None)
+            await home.node.call(0, Topics.end_transaction, claim, count, commit=outcome == "Commit")
+            assert await shown() == (f"Prepare{outcome}", [{"name": "t", "partitions": [7]}])
+            await asyncio.sleep(1)
+            for longer_ms, found in (500, 1), (5000, 0):
+                listed = await admin.list({"states": [], "producers": [], "longer_ms": longer_ms})
+                assert len(listed["transactions"]) == found
+            await home.courier.wait_for(transaction_subject(claim.id))
+            assert await shown() == (f"Complete{outcome}", [])
