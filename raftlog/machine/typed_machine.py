@@ -168,6 +168,11 @@ class Machine(StateMachine):
         cls._queries = _DispatchTable([call for call in calls if call.is_query])
         cls.checked_from = _checked_from(cls)
 
+    @classmethod
+    def __subclasshook__(cls, other: type) -> bool:
+        # To reject a class, `ABCMeta` would ask every subclass in the process, and again in each fork.
+        return cls in other.__mro__ if cls is Machine else super().__subclasshook__(other)
+
     def apply(self, command: bytes, context: Context) -> Result:
         """Decode a command, run its method, and encode the return value or the declared error."""
         table = self._commands

@@ -14,7 +14,7 @@ import sysconfig
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from importlib.util import resolve_name
 from types import ModuleType
 
@@ -81,7 +81,7 @@ def sources(machine: type) -> list[tuple[ModuleType, str]]:
     return pairs
 
 
-def _modules(machine: type) -> list[ModuleType]:
+def _modules(machine: type) -> tuple[ModuleType, ...]:
     """Return the user modules that the state machine uses directly or indirectly, sorted by name."""
     defining_modules = {base.__module__ for base in machine.__mro__}
     packages = {name.partition(".")[0] for name in defining_modules} - {
@@ -90,16 +90,25 @@ def _modules(machine: type) -> list[ModuleType]:
         "abc",
         "typing",
     }
-    modules: dict[str, ModuleType] = {}
     defining_modules &= sys.modules.keys()  # a class may be made by `exec`
-    waiting = [sys.modules[name] for name in sorted(defining_modules) if name.partition(".")[0] in packages]
+    roots = [sys.modules[name] for name in sorted(defining_modules) if name.partition(".")[0] in packages]
+    return _reachable_modules(tuple(roots), frozenset(packages), len(sys.modules))
+
+
+@lru_cache(maxsize=32)
+def _reachable_modules(
+    roots: tuple[ModuleType, ...], packages: frozenset[str], imported: int
+) -> tuple[ModuleType, ...]:
+    """Follow the uses of modules from `roots`. The number of `imported` modules invalidates the cache."""
+    modules: dict[str, ModuleType] = {}
+    waiting = list(roots)
     while waiting:
         module = waiting.pop()
         if module.__name__ in modules:
             continue
         modules[module.__name__] = module
         waiting += [used for used in modules_used_by(module) if _is_users_module(used, packages)]
-    return [modules[name] for name in sorted(modules)]
+    return tuple(modules[name] for name in sorted(modules))
 
 
 def modules_used_by(module: ModuleType) -> list[ModuleType]:
@@ -148,7 +157,7 @@ def _names_imported_by(module: ModuleType) -> list[str]:
     return imported
 
 
-def _is_users_module(module: ModuleType, packages: set[str]) -> bool:
+def _is_users_module(module: ModuleType, packages: frozenset[str]) -> bool:
     package = module.__name__.partition(".")[0]
     if package in packages:
         return True
