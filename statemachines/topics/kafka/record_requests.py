@@ -190,7 +190,11 @@ class RecordRequests:
                 logs.setdefault(located.get((part.topic, part.partition), HOME), []).append(at)
             else:
                 results[at] = Read(Code.TOPIC_AUTHORIZATION_FAILED)
-        for log, places in logs.items():
+        # The first log may use all of `max_bytes`. Clients rotate only the partitions that had records, so an idle
+        # partition could keep its log first for good. The offsets change with every response, and choose the log.
+        groups = list(logs.items())
+        first = hash(tuple(part.offset for part in parts)) % len(groups) if len(groups) > 1 else 0
+        for log, places in groups[first:] + groups[:first]:
             try:
                 reads = await self._read_log(
                     log, [parts[at] for at in places], max_bytes, committed=committed

@@ -16,6 +16,8 @@ from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.integration.spreading.copier import TRANSACTIONAL, running
 from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.statemachines.topics.kafka.test_fetch_sessions import FETCH
+from tests.statemachines.topics.raw_client import through_wire
 from tests.statemachines.topics.record_batches import batch
 from tests.support.cluster import cluster_test, leader_of
 from tests.support.placement import add_attached, group_leader
@@ -75,3 +77,28 @@ async def test_a_transaction_is_complete_only_once_its_markers_are_written(world
                 assert len(listed["transactions"]) == found
             await home.courier.wait_for(transaction_subject(claim.id))
             assert await shown() == (f"Complete{outcome}", [])
+
+
+@cluster_test(machine=Topics)
+async def test_a_backlog_in_one_group_does_not_starve_another(world):
+    groups = await add_attached(world, "topics", RecordGroup, 4, replicas=3)
+    await asyncio.sleep(5)
+    leaders = dict.fromkeys(group_leader(world, group) for group in groups)
+    routings = [Routing(own_node_at(world, leader, 0)) for leader in leaders]
+    async with running(*(routing.leadership.run(lambda place: None) for routing in routings)):
+        await asyncio.sleep(2)
+        routing = max(routings, key=lambda each: sum(map(each.leadership.serves, range(1, 5))))
+        await routing.node.call(0, Topics.create, "t", 8, {})
+        await routing.courier.wait_for("t")
+        for _ in range(20):
+            codes = await produce(routing, batch(b"x"), 8)
+        # The idle partition shares its group with the busy partition, and clients never move it to the back.
+        idle, waiting = [at for at, code in enumerate(codes) if code == Code.NONE][:2]
+        offsets = {idle: 20, waiting: 0, idle + 4: 0}
+        for _ in range(19):
+            parts = [{"partition": at, "offset": offset, "max_bytes": 1} for at, offset in offsets.items()]
+            request = {"max_bytes": 1, "session_epoch": -1, "topics": [{"name": "t", "partitions": parts}]}
+            response = await RecordRequests(routing, ChangeNotifier()).fetch(through_wire(FETCH, 11, request))
+            for part in response["topics"][0]["partitions"]:
+                offsets[part["partition"]] += bool(part["records"])
+        assert offsets[waiting] > 0
