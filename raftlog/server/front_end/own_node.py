@@ -525,7 +525,7 @@ class OwnNode:
     def _attached(self) -> Mapping[int, "OwnNode"]:
         """Return a view of each attached group, by number. A view outlives list changes, since it orders commands."""
         if (node := self._node()) is not None and (
-            listed := node.machines.listed
+            listed := node.machines.refresh_list()
         ) is not self._attached_as_of:
             create = partial(
                 OwnNode,

@@ -46,6 +46,9 @@ class Courier:
         """
         if not self._node.is_local:  # a placed home has no record groups
             return
+        # Only the first state machine has the list of groups in its own log. Any other home may be ahead of the list.
+        if self._node.machine_id == 0 and not self._node.attached_groups:
+            return
         try:
             with self._node.unchecked():
                 if awaited := await self._node.call(HOME, Topics.awaited_instructions, subject):

@@ -21,7 +21,7 @@ FETCH = 1
 class Node:
     """A leader that counts the partitions it reads."""
 
-    id, read, attached_groups, is_local = 1, 0, 0, True
+    id, read, machine_id, attached_groups, is_local = 1, 0, 0, 0, True
 
     def __init__(self, partitions):
         self.topics = Topics()

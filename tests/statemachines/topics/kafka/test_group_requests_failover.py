@@ -21,7 +21,7 @@ from tests.support.logs import Log, sessionless
 class Replica:
     """A node of a cluster with one log; it applies nothing of others' before it must."""
 
-    is_local = True
+    machine_id, attached_groups, is_local = 0, 0, True
     unchecked = nullcontext
 
     def __init__(self, id, log):
