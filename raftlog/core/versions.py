@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-LEVEL = 9
+LEVEL = 10
 """The highest feature level that this release supports.
 
 - Level 2: any ordinary exception in a command is returned as a fault; at level 1 some stopped the state machine.

@@ -16,7 +16,7 @@ from raftlog.core.versions import LEVEL
 from tests.support import ROOT
 from tests.support.processes import TIMEOUT
 
-PREVIOUS_COMMIT = "e76ae3f95b447b3dbf99b4565e5c41186f88d20d"
+PREVIOUS_COMMIT = "7cb4912fb2a94d7b00baad9e1524eaed44438a2d"
 """The commit of the previous release. CONTRIBUTING.md says when to change it."""
 
 _PACKAGES = ("raftlog", "statemachines", "jepsen_like")
