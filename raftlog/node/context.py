@@ -14,6 +14,7 @@ from raftlog.node.log_writer import LogWriter
 from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.scheduler import Scheduler
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.storage import Wal
 from raftlog.storage.snapshots import SnapshotId
 from raftlog.transport.peer.bulk import Bulk
@@ -46,6 +47,7 @@ class NodeContext(Protocol):
     surroundings: Callable[[type], Mapping[str, str]]
     """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
     digest_budget: DigestBudget
+    skipped_checks: SkippedChecks
     failpoints: Failpoints
     scheduler: Scheduler
     restored_states: dict[tuple[SnapshotId, object], RestoredState]
@@ -105,6 +107,7 @@ class GroupContext:
         self.archived = node.archived
         self.surroundings = node.surroundings
         self.digest_budget = node.digest_budget
+        self.skipped_checks = node.skipped_checks
         self.failpoints = node.failpoints
         self.send = node.send
         self.schedule_run = partial(node.scheduler.schedule, group)

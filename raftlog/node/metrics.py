@@ -14,6 +14,7 @@ from raftlog.machine.directory import ServedMachine
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind, Result
 from raftlog.node.rejection_types import BY_LEADER, REASONS, ErrorReply
+from raftlog.node.skipped_checks import SkippedCheck
 
 BUCKET_BOUNDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 """The upper bounds of the histogram buckets, in seconds. One more bucket counts longer durations."""
@@ -192,3 +193,4 @@ class NodeMeasures(msgspec.Struct, frozen=True, kw_only=True):
     log_bytes: int
     problems: Mapping[str, bool]
     """A flag for each condition that can impair a node, by name."""
+    skipped_checks: Sequence[SkippedCheck] = ()

@@ -58,6 +58,7 @@ from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
 from raftlog.node.scheduler import Scheduler
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotAttempts
 from raftlog.node.snapshots.transfer import SnapshotSource
@@ -164,6 +165,7 @@ class Node:
         free_bytes: Callable[[], int | None] = lambda: None,
         surroundings: Callable[[type], Mapping[str, str]] = lambda machine: {},
         unchecked: Iterable[GroupId] = (),
+        skipped_checks: SkippedChecks | None = None,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -207,6 +209,7 @@ class Node:
                 from what was acknowledged, the node names those that have changed.
             unchecked: the groups whose changed class has yet to pass a check. Until `mark_checked` is called for such
                 a group, the node is not serving, and keeps the group at its command version.
+            skipped_checks: collects the checks that could not run, if the caller has checks of its own.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -233,6 +236,7 @@ class Node:
         archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
+        self.skipped_checks = skipped_checks or SkippedChecks(on_event)
         self.digest_budget = DigestBudget(clock.monotonic())
         self.restored_states: dict[tuple[SnapshotId, object], RestoredState] = {}
         self.ended_logs = EndedLogs()
@@ -424,6 +428,7 @@ class Node:
             reflected = replica.reflected_at(replica.apply_queue.position)
             self.reflected_before_move[group] = max(reflected, self.reflected_before_move.get(group, 0))
             await replica.end("its replica has moved to another node", self.settings.heartbeat)
+            self.skipped_checks.clear_group(group)
             return
         # Each group has its own log time, and a gap that ends here must cover the group's last entry.
         log_time = max(replica.applier.log_time, self._replicas[META_GROUP].applier.log_time)
@@ -946,6 +951,12 @@ class Node:
             *self.wal.results.warnings,
             *self.machines.problems,
             *group_problems,
+            *(
+                check.warning
+                if check.group is None
+                else self._append_machine_name(check.group, check.warning)
+                for check in self.skipped_checks.current(self.wal.listed)
+            ),
         )
 
     def _problems(self, group: GroupId) -> Iterator[str]:
@@ -963,7 +974,9 @@ class Node:
 
     def measures(self) -> NodeMeasures:
         """Collect the counters and problem flags of this node and its groups, for metrics."""
+        skipped_checks = self.skipped_checks.current(self.wal.listed)
         problems = self.disk.problems | {
+            "check_skipped": bool(skipped_checks),
             "log_damaged": bool(self.wal.live_damage),
             "results_unrecorded": bool(self.wal.results.warnings),
             "machine_missing": any(self.machines.problems),
@@ -980,6 +993,7 @@ class Node:
             unwritten=self.writer.unwritten_bytes,
             log_bytes=self.wal.size,
             problems=problems,
+            skipped_checks=skipped_checks,
         )
 
     def newest_entries(self, group: GroupId, max_count: int) -> Sequence[Entry]:

@@ -181,7 +181,7 @@ class Replica:
             confirmed=self.quarantine.wait_for_quorum,
         )
         self.health = ReplicaHealth(self.raft, self.apply_queue, context.clock.monotonic)
-        self.state_digests = StateDigests(context, group, self.raft, on_event)
+        self.state_digests = StateDigests(context, group, self.raft)
         self.restorer = StateRestorer(
             context, group, self.raft, self.apply_queue, self.snapshot_schedule, on_event
         )

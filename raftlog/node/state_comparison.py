@@ -19,7 +19,6 @@ from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.context import GroupContext
 from raftlog.node.fork import Forker, ForkFailed
-from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.util.text import describe_error
 
 COMPARISON_INTERVAL: Final[Micros] = 3_600_000_000
@@ -27,6 +26,7 @@ COMPARISON_INTERVAL: Final[Micros] = 3_600_000_000
 _MAX_CAPTURED_BYTES = 32 << 20
 """The largest snapshot size of a state that is captured when the process cannot fork: about 0.2 s of the event loop."""
 _IDLE_POLL_SECONDS = 0.25
+_CHECK = "state_comparison"
 _encode = msgspec.msgpack.encode
 
 
@@ -40,11 +40,10 @@ class StateDigests:
     such code holds, and OpenBLAS deadlocks if a process forks during a computation.
     """
 
-    def __init__(self, context: GroupContext, group: GroupId, raft: Raft, on_event: OnEvent) -> None:
+    def __init__(self, context: GroupContext, group: GroupId, raft: Raft) -> None:
         self._context = context
         self._group = group
         self._raft = raft
-        self._on_event = on_event
         self._due: Micros = context.clock.monotonic() + COMPARISON_INTERVAL
         self._changed = False
         """Whether any command was applied since the last comparison."""
@@ -115,6 +114,7 @@ class StateDigests:
     async def _report_digest(self, digesting: Awaitable[bytes], applier: Applier) -> None:
         try:
             digest = msgspec.msgpack.decode(await digesting, type=StateDigest)
+            self._context.skipped_checks.clear(_CHECK, self._group)
             if applier.machine is self._digested:  # or another state has taken its place
                 self._raft.state_digested(digest, self._context.clock.monotonic())
         except asyncio.CancelledError:
@@ -128,6 +128,6 @@ class StateDigests:
 
     def _report_failure(self, error: Exception) -> None:
         reason = str(error) if isinstance(error, ForkFailed) else describe_error(error)
-        self._on_event(
-            f"its state could not be compared with those of others: {reason}", {"group": self._group}
+        self._context.skipped_checks.report(
+            _CHECK, f"its state could not be compared with those of others: {reason}", self._group
         )

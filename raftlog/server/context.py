@@ -15,6 +15,7 @@ from raftlog.admin import Operator
 from raftlog.admin.values import RecordGroupStatus
 from raftlog.core.ids import Boot
 from raftlog.machine.command_catalog import encode_catalog
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server.access import Access
 from raftlog.server.build_info import source_digest
 from raftlog.server.connection_limit import ConnectionLimit
@@ -73,6 +74,8 @@ class ServerContext:
     """The access policy of all ports."""
     internal_errors: InternalErrors = field(init=False)
     """Receives the unexpected errors of request handlers, which do not stop the server."""
+    skipped_checks: SkippedChecks = field(init=False)
+    """The checks that the server or its node could not run."""
     dispatcher: Dispatcher = field(init=False, repr=False)
     """Admits and runs the calls of every entrance. Set once the node runs."""
     gateway: Gateway = field(init=False, repr=False)
@@ -89,6 +92,7 @@ class ServerContext:
         self.internal_errors = InternalErrors(
             self.log, self.fail, is_strict=self.ports.stops_on_internal_error
         )
+        self.skipped_checks = SkippedChecks(lambda text, fields: self.log(text, **fields))
         self.start = StartupProgress(self.clock, self.log)
         self.files = FileReloader(self.log)
         self.space = self.ports.disk_space()

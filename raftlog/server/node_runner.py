@@ -147,6 +147,7 @@ class NodeRunner:
             surroundings=ports.surroundings,
             free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
             unchecked=[group for check in self._pending_checks for group in check.pending],
+            skipped_checks=self._context.skipped_checks,
         )
 
     @property

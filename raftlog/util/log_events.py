@@ -30,6 +30,8 @@ class LogEvent(StrEnum):
     """The replica's state differs from a majority's, and is hidden from clients."""
     REPLAY_DIFFERS = "replay-differs"
     """A replay does not reproduce what was acknowledged."""
+    CHECK_SKIPPED = "check-skipped"
+    """The `check` could not run."""
     OLD_FAULT = "old-fault"
     """A command fails during the replay of a log whose results were not recorded."""
 

@@ -424,6 +424,25 @@ class OwnNode:
         """
         self._context.front_end_warnings[about] = sentence
 
+    def report_skipped_check(self, name: str, cause: str) -> None:
+        """Show in `raftlog status`, the console and the metrics that a check could not run. An alert follows.
+
+        `name` is a label in the metrics, so use a constant. The report stays until `clear_skipped_check` is called.
+
+        Example:
+            try:
+                await self.verify_totals()
+            except CallError as error:
+                self.node.report_skipped_check("totals", str(error))
+            else:
+                self.node.clear_skipped_check("totals")
+        """
+        self._context.skipped_checks.report(name, cause, self._group)
+
+    def clear_skipped_check(self, name: str) -> None:
+        """Withdraw the report of a skipped check, because the check has run or is no longer this node's job."""
+        self._context.skipped_checks.clear(name, self._group)
+
     def call(
         self, group: int, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[object, object, R]:

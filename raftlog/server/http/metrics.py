@@ -321,6 +321,15 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _queue_metric(groups, server)
     yield _difference_metric(groups)
     yield _gauge(
+        "check_skipped",
+        "1 while the last attempt at this check gave no verdict; `raftlog status` names the cause.",
+        ("check", "group"),
+        {
+            (check.name, "" if check.group is None else str(check.group)): 1
+            for check in (() if server.node is None else server.node.skipped_checks)
+        },
+    )
+    yield _gauge(
         "problem",
         "1 while the node has this problem; `raftlog status` says more.",
         ("problem",),

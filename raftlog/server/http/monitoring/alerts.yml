@@ -35,7 +35,7 @@ groups:
         expr: >-
           min by (job) (raftlog_missing_replicas) > 0
           unless on (job) up == 0
-          unless on (job) raftlog_problem{problem!~"quota_nearly_full|memory_low"} == 1
+          unless on (job) raftlog_problem{problem!~"quota_nearly_full|memory_low|check_skipped"} == 1
           unless on (job) raftlog_quorum_connected == 0
           unless on (job) raftlog_follower_lag_entries > 1000
           unless on (job) raftlog_placement_short_groups > 0
@@ -211,9 +211,20 @@ groups:
           summary: "{{ $labels.instance }} of {{ $labels.job }} uses over 70 % of its memory."
           description: "All replicas grow alike, and would fail together. Delete data, or give the nodes more memory."
 
+      - alert: RaftlogCheckSkipped
+        expr: >-
+          max by (job, instance, check) (raftlog_check_skipped) == 1
+          unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} of {{ $labels.job }} could not run the check {{ $labels.check }}."
+          description: "`raftlog status` names the cause. See `raftlog docs metrics#skipped-checks`."
+
       - alert: RaftlogNodeImpaired
         expr: >-
-          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|machine_missing|quota_nearly_full|memory_low"} == 1
+          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|machine_missing|quota_nearly_full|memory_low|check_skipped"} == 1
           unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
         for: 5m
         labels:

@@ -171,6 +171,18 @@ tests:
           - {labels: '{alertname="RaftlogQuotaNearlyFull"}', value: 1}
           - {labels: '{alertname="RaftlogMemoryLow"}', value: 1}
 
+  - name: a node cannot compare the states of two groups
+    interval: 15s
+    input_series:
+      - {series: 'raftlog_problem{job="raftlog", instance="n1", problem="check_skipped"}', values: '1x40'}
+      - {series: 'raftlog_check_skipped{job="raftlog", instance="n1", check="state_comparison", group="0"}', values: '1x40'}
+      - {series: 'raftlog_check_skipped{job="raftlog", instance="n1", check="state_comparison", group="1"}', values: '1x40'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="RaftlogCheckSkipped"}', value: 1}
+
   - name: no machine has a leader
     interval: 15s
     input_series:
