@@ -48,16 +48,14 @@ class Release:
 THIS_RELEASE = Release(ROOT, raftlog.__version__, LEVEL)
 
 
-def extract_previous_release(directory: Path) -> Release:
-    """Extract the previous release into `directory`. Skip the test if the history lacks that release."""
-    if not _has_commit(PREVIOUS_COMMIT):
+def extract_previous_release(directory: Path, commit: str = PREVIOUS_COMMIT) -> Release:
+    """Extract an earlier release into `directory`. Skip the test if the history lacks that release."""
+    if not _has_commit(commit):
         pytest.skip(
-            f"the previous release, commit {PREVIOUS_COMMIT[:7]}, is missing: this test needs a full git clone, "
+            f"an earlier release, commit {commit[:7]}, is missing: this test needs a full git clone, "
             "not a shallow clone or a source archive"
         )
-    packed = subprocess.check_output(
-        ["git", "archive", "--format=zip", PREVIOUS_COMMIT, *_PACKAGES], cwd=ROOT
-    )
+    packed = subprocess.check_output(["git", "archive", "--format=zip", commit, *_PACKAGES], cwd=ROOT)
     with zipfile.ZipFile(io.BytesIO(packed)) as archive:
         archive.extractall(directory)
     program = "import raftlog, raftlog.core.versions as v; print(raftlog.__version__, v.LEVEL, v.__file__, sep='\\n')"

@@ -60,8 +60,8 @@ def test_released_names_exist() -> None:
 
 
 def test_released_signatures_still_bind() -> None:
-    problems = {path: signature_problem(resolve(path), released) for path, *released in rows("call")}
-    assert {path: problem for path, problem in problems.items() if problem} == {}
+    problems = [(path, signature_problem(resolve(path), released)) for path, *released in rows("call")]
+    assert [(path, problem) for path, problem in problems if problem] == []
 
 
 @pytest.mark.medium

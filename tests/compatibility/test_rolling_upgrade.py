@@ -34,10 +34,7 @@ FLAGS = ("--machine=kv", f"--machine={LEDGER}={CLASS}", "--snapshot-entries=200"
 ROUNDS = 4
 """The rounds of calls that each client completes after every step."""
 REPAIR = re.compile(r"(fenced: |its state and that of node|damaged|cannot restore the snapshot).*")
-"""Matches what both releases log before a node repairs itself from the others.
-
-Files named `*.bad` prove nothing: 0.3.0 also leaves them if a fetched snapshot overtakes a snapshot in progress.
-"""
+"""Matches what both releases log before a node repairs itself from the others."""
 
 
 @pytest.fixture(scope="module")
