@@ -18,10 +18,10 @@ help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 # An environment does not survive being moved: a stamp's second line names the place it was made for.
-ifneq ($(shell sed -n 2p $(STAMP) 2>/dev/null),$(realpath $(CURDIR)))
+ifneq ($(shell sed -n 2p $(STAMP) 2>/dev/null),$(shell pwd -P))
 .PHONY: $(STAMP)
 endif
-ifneq ($(shell sed -n 2p $(RUNTIME_STAMP) 2>/dev/null),$(realpath $(CURDIR)))
+ifneq ($(shell sed -n 2p $(RUNTIME_STAMP) 2>/dev/null),$(shell pwd -P))
 .PHONY: $(RUNTIME_STAMP)
 endif
 

@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import hashlib
 import os
+import re
 import subprocess
 import sys
 import time
@@ -27,7 +28,9 @@ TERMINAL_SECONDS, LOG_SECONDS = 1, 10
 
 
 def check_python() -> None:
-    """Exit with an explanation if this interpreter is too old or cannot create virtual environments."""
+    """Exit with an explanation on Windows, or if this interpreter is too old or cannot create virtual environments."""
+    if sys.platform == "win32":
+        sys.exit("raftlog needs Linux or macOS: on Windows, run it in WSL or in a Linux container")
     version = "%d.%d.%d" % sys.version_info[:3]
     if sys.version_info[:2] < OLDEST:
         sys.exit(
@@ -60,8 +63,8 @@ def wanted() -> str:
 
 def read_stamp(path: str) -> str:
     """Return the digest that a stamp records, or an empty string if the stamp is missing."""
-    with contextlib.suppress(OSError), open(path, encoding="ascii") as file:
-        return file.readline().strip()
+    with contextlib.suppress(OSError), open(path, "rb") as file:
+        return os.fsdecode(file.readline().strip())
     return ""
 
 
@@ -69,8 +72,9 @@ def works() -> bool:
     """Return whether the environment belongs to this path, has pip, and runs this interpreter's version."""
     probe = "import pip, sys; sys.exit(sys.version_info[:3] != %r)" % (tuple(sys.version_info[:3]),)
     try:
-        with open(PIP, encoding="utf-8") as file:
-            if VENV not in file.readline():
+        with open(PIP, "rb") as file:
+            # A path that is long or has a space is not in the script's first line.
+            if not re.search(b"[!\"' ]" + re.escape(os.fsencode(PYTHON)), file.read()):
                 return False  # the checkout was moved; the scripts still name the old place
     except OSError:
         return False
@@ -90,8 +94,9 @@ def install(*, with_tools: bool) -> None:
     else:
         print("Installing raftlog and its dependencies into .venv.")
     project = ".[dev]" if with_tools else "."
-    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--editable", project]
-    run_with_clock(pip, started)
+    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
+    # The newest releases of some dependencies have no wheel for Intel Macs, and building them needs Rust.
+    run_with_clock([*pip, "--prefer-binary", "--editable", project], started)
     print("The environment is ready (%.0f s)." % (time.monotonic() - started))
 
 
@@ -122,8 +127,8 @@ def update(*, with_tools: bool) -> None:
                 os.remove(path)
         install(with_tools=with_tools)
     for path in [FULL_STAMP, RUNTIME_STAMP] if with_tools else [RUNTIME_STAMP]:
-        with open(path, "w", encoding="ascii") as file:
-            file.write("%s\n%s\n" % (digest, ROOT))
+        with open(path, "wb") as file:
+            file.write(os.fsencode("%s\n%s\n" % (digest, ROOT)))
 
 
 def main() -> None:

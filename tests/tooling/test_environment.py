@@ -1,5 +1,6 @@
 """`make` installs what a target needs, once, and says what the host lacks."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -97,10 +98,42 @@ def test_a_failed_installation_is_repeated(checkout):
     "goals, options",
     [("run", " --runtime"), ("test", ""), ("venv", ""), ("check site sim", ""), ("run test", "")],
 )
-def test_make_runs_one_installation_for_all_its_goals(tmp_path, monkeypatch, goals, options):
+def test_make_runs_one_installation_for_all_its_goals(tmp_path, goals, options):
+    copy_build_files(tmp_path)
+    assert installations(tmp_path, goals) == [options]
+
+
+@pytest.mark.skipif(not shutil.which("make"), reason="make is not installed")
+def test_an_environment_below_an_unusual_path_is_kept_until_it_moves(tmp_path, monkeypatch, checkout):
+    root = tmp_path / "My Projects (josé's, 2)"
+    copy_build_files(root)
+    (root / ".venv").mkdir()
+    monkeypatch.setattr(environment, "ROOT", str(root))
+    monkeypatch.setattr(environment, "RUNTIME_STAMP", root / ".venv/.stamp-runtime")
+    assert [checkout.update(with_tools=False), checkout.update(with_tools=False)] == [["."], []]
+    assert installations(root, "run") == []
+    assert installations(root.rename(tmp_path / "moved"), "run") == [" --runtime"]
+
+
+@pytest.mark.parametrize("script", ["#!{}\n", "#!/bin/sh\n'''exec' \"{}\" \"$0\"\n"])
+@pytest.mark.parametrize("prefix", ["", "/moved"])
+def test_pips_script_shows_whether_the_environment_has_moved(tmp_path, monkeypatch, script, prefix):
+    (tmp_path / "pip").write_text(script.format(prefix + shutil.which("true")))
+    monkeypatch.setattr(environment, "PIP", tmp_path / "pip")
+    monkeypatch.setattr(environment, "PYTHON", shutil.which("true"))
+    assert environment.works() == (not prefix)
+
+
+def copy_build_files(root):
     for name in ("Makefile", "pyproject.toml", "raftlog/__init__.py", "tests/tooling/environment.py"):
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(Path(environment.ROOT, name), tmp_path / name)
-    monkeypatch.delenv("MAKEFLAGS", raising=False)  # those of an outer `make test`
-    dry_run = subprocess.check_output(["make", "--dry-run", "-j", *goals.split()], cwd=tmp_path, text=True)
-    assert re.findall(r"environment\.py(.*?) *$", dry_run, re.MULTILINE) == [options]
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(Path(environment.ROOT, name), root / name)
+
+
+def installations(root, goals):
+    """Return the options of each installation that `make` would run."""
+    own_flags = {**os.environ, "MAKEFLAGS": ""}  # not those of an outer `make test`
+    dry_run = subprocess.check_output(
+        ["make", "--dry-run", "-j", *goals.split()], cwd=root, env=own_flags, text=True
+    )
+    return re.findall(r"environment\.py(.*?) *$", dry_run, re.MULTILINE)
