@@ -85,9 +85,16 @@ class Child:
         return rest
 
     def write_line(self, line: str) -> None:
-        """Write a line to the process's standard input."""
+        """Write a line to the process's standard input.
+
+        Raises:
+            ChildFailed: the process has exited.
+        """
         assert self._process.stdin is not None
-        self._process.stdin.write(f"{line}\n".encode())
+        try:
+            self._process.stdin.write(f"{line}\n".encode())
+        except BrokenPipeError:  # click would take this for a closed standard output, and exit silently
+            raise ChildFailed(f"{self.name} exited unexpectedly{self.stderr_tail()}") from None
 
     def close_stdin(self) -> None:
         """Close the process's standard input, which asks it to finish its work and exit."""
