@@ -191,7 +191,9 @@ class Queries:
 
     def _answer_slice(self, query: _Query, ask: Callable[[int, bytes], Result]) -> None:
         """Run queries until the slice is full. An interrupt may hit anywhere, so each result is appended atomically."""
-        size, until, now = 0, query.begun_at + _SLICE, self._clock.monotonic
+        # The slice begins here: on a crowded host, this thread may have waited a whole slice for a processor.
+        now = self._clock.monotonic
+        size, until = 0, now() + _SLICE
         is_at_limit = len(self._abandoned) >= MAX_ABANDONED
         for machine, body in query.calls:
             result = (self._rejection(machine, body) if is_at_limit else None) or ask(machine, body)

@@ -163,3 +163,15 @@ async def test_a_cancelled_query_delivers_nothing_and_raises_nothing() -> None:
     answer.cancel()
     await asyncio.sleep(0)
     assert seen == []
+
+
+def test_waiting_for_a_processor_does_not_use_up_the_slice() -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0)
+
+    def run_after_a_wait(work, on_late) -> bool:
+        clock.monotonic = lambda: 5_000
+        work()
+        return True
+
+    asked = Queries(Applier(SlowQueries), SimpleNamespace(run=run_after_a_wait), clock, lambda: None)
+    assert len(asked.ask_many([(MACHINE, encode_call(SlowQueries.quick))] * 100, asked.ask)) == 100
