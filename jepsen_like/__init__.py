@@ -83,4 +83,5 @@ def __getattr__(name: str) -> object:
         return importlib.import_module("jepsen_like.faults")
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    importlib.import_module("raftlog.util.startup")  # must precede the other imports
     return getattr(importlib.import_module(_MODULES[name]), name)

@@ -32,6 +32,9 @@ The public API, by task:
 
 from typing import TYPE_CHECKING
 
+from raftlog.util import startup as _startup  # noqa: F401 - must precede the other imports
+
+# isort: split
 from raftlog.machine.calls import (
     AnswerGone,
     BadCommand,

@@ -31,6 +31,7 @@ from raftlog.machine.naming import spec_of_class
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.util.startup import default_sigterm_handler
 
 if TYPE_CHECKING:
     from raftlog.admin import Operator
@@ -202,12 +203,13 @@ class Invocation:
         A second SIGTERM ends the process at once.
         """
         is_main_thread = threading.current_thread() is threading.main_thread()
-        if not is_main_thread or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        default = default_sigterm_handler()
+        if not is_main_thread or signal.getsignal(signal.SIGTERM) not in (signal.SIG_DFL, default):
             yield
             return
 
         def interrupt(number: int, frame: FrameType | None) -> None:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            signal.signal(signal.SIGTERM, default)
             # The handler of `asyncio.run` cancels the main task. A shell's background job has no handler.
             if not callable(handler := signal.getsignal(signal.SIGINT)):
                 raise KeyboardInterrupt
@@ -217,7 +219,7 @@ class Invocation:
         try:
             yield
         finally:
-            if signal.signal(signal.SIGTERM, signal.SIG_DFL) is not interrupt:
+            if signal.signal(signal.SIGTERM, default) is not interrupt:
                 signal.raise_signal(signal.SIGTERM)
 
     # For built-in commands only.
