@@ -7,6 +7,7 @@ import asyncio
 import gc
 import os
 import signal
+import struct
 import sys
 import warnings
 from collections.abc import Awaitable, Callable
@@ -21,7 +22,8 @@ from raftlog.util.worker.process import lower_priority
 
 _TIMEOUT_SECONDS = 600
 """Seconds after which a child is considered stuck, and is killed."""
-_FAILED, _DONE = b"\0", b"\1"
+_HEADER = struct.Struct("<?Q")
+"""Whether the work succeeded, and the length of its result or error. A child can be killed while it writes."""
 
 
 class ForkFailed(Exception):
@@ -91,9 +93,12 @@ class ProcessForker:
         with suppress(ChildProcessError):  # the program ignores SIGCHLD
             os.waitpid(child, 0)
         self._children.discard(child)
-        if content[:1] == _DONE:
-            return content[1:]
-        raise ForkFailed(content[1:].decode(errors="replace") or "the forked process was killed")
+        header, body = content[: _HEADER.size], content[_HEADER.size :]
+        if header == _HEADER.pack(True, len(body)):
+            return body
+        if header == _HEADER.pack(False, len(body)):
+            raise ForkFailed(body.decode())
+        raise ForkFailed("the forked process was killed")
 
     def close(self) -> None:
         for child in tuple(self._children):
@@ -107,12 +112,13 @@ def _run_child(work: Callable[[], bytes], target: int, urgent: bool) -> NoReturn
     code = 1
     try:
         _detach_from_parent(target, urgent)
+        try:
+            body, code = work(), 0
+        except BaseException as error:  # noqa: BLE001 - reported to the parent
+            body = describe_error(error).encode(errors="replace")
         with open(target, "wb", closefd=False) as pipe:
-            try:
-                pipe.write(_DONE + work())
-                code = 0
-            except BaseException as error:  # noqa: BLE001 - reported to the parent
-                pipe.write(_FAILED + describe_error(error).encode(errors="replace"))
+            pipe.write(_HEADER.pack(code == 0, len(body)))
+            pipe.write(body)
     finally:
         os._exit(code)
 

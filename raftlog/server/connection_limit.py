@@ -1,8 +1,9 @@
 """Limits client connections across all ports of a server, so that the node never runs out of file descriptors."""
 
-import resource
 import time
 from collections.abc import Callable
+
+from raftlog.util.process_limits import file_limit
 
 MAX_CONNECTIONS = 4_096
 """Max client connections, however high the file limit is. `ServiceLimits` bounds the memory of each."""
@@ -11,29 +12,7 @@ RESERVED_FILES = 64
 _RESERVE = 56
 """Connections accepted beyond the limit: for peers, operators, probes, and for telling clients that we are full."""
 _MIN_CONNECTIONS = 16
-_MAX_FILES = 65_536
-_MACOS_FILES = 10_240
 _LOG_SECONDS = 60.0
-
-
-def raise_file_limit() -> None:
-    """Raise this process's soft limit on open files to the hard limit, up to 65,536.
-
-    The usual soft limit of 1,024 protects programs that use `select`, which gRPC and asyncio do not.
-    """
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    target = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
-    if soft != resource.RLIM_INFINITY and soft < target:
-        try:
-            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
-        except (ValueError, OSError):  # macOS allows less than its hard limit says
-            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(target, _MACOS_FILES)), hard))
-
-
-def file_limit() -> int:
-    """Return how many files this process may have open."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _MAX_FILES if soft == resource.RLIM_INFINITY else soft
 
 
 class ConnectionLimit:

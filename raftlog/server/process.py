@@ -16,7 +16,6 @@ from raftlog.admin.members import CannotJoin
 from raftlog.node.gc_tuning import GcTuner
 from raftlog.node.membership.removal import Removed
 from raftlog.server.access import BadAccessList
-from raftlog.server.connection_limit import raise_file_limit
 from raftlog.server.errors import CannotServe
 from raftlog.server.logging_setup import configure_logging, log_event, log_warning
 from raftlog.server.options import ServeOptions
@@ -24,6 +23,7 @@ from raftlog.server.server import Server
 from raftlog.storage import DiskError, LogDamaged, StorageRefused
 from raftlog.transport.tls import BadTlsFiles
 from raftlog.util.picklable_error import Portable
+from raftlog.util.process_limits import raise_file_limit
 from raftlog.util.text import describe_error, error_location
 
 EXPECTED_ERRORS = (

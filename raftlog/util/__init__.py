@@ -3,7 +3,8 @@
 - `clock`, `timestamps`, `units`: the system clocks; parsing and formatting of times, durations and sizes.
 - `text`, `file_watcher`, `fsync`: reading text files, detecting file changes, durable syncs.
 - `event_loop`, `native_threads`, `worker`: asyncio helpers, OS threads under gevent, worker processes.
-- `process_limits`: the memory limit, and stacks that are large enough for SQLite's recursion.
+- `process_limits`: the limits on memory and open files, and stacks that are large enough for SQLite's recursion.
+- `startup`: the check of the operating system, and SIGTERM for a container's first process.
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.
 - `log_events`: the stable names of log events.
 - `failpoints`: fault injection for tests.

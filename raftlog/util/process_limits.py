@@ -4,11 +4,16 @@ Some of SQLite's code recurses once per element of a value, without a limit: a J
 1 MiB overflows the usual stack of 8 MiB. In a command, that would crash every replica, and again at each restart.
 """
 
+import ctypes
+import mmap
 import os
+import re
 import resource
 import sys
 import threading
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,7 +24,12 @@ _MAX_STACK_BYTES = 3 << 30
 _OVERCOMMIT_MODE = Path("/proc/sys/vm/overcommit_memory")
 _NEVER_OVERCOMMIT = "2"
 _CGROUPS = Path("/sys/fs/cgroup")
-_DESCRIPTORS = Path("/proc/self/fd")
+_OWN_CGROUPS = Path("/proc/self/cgroup")
+_MAPPINGS = Path("/proc/self/maps")
+_ANONYMOUS_MAPPING = re.compile(rb"^(\w+)-(\w+) rw.p \w+ 00:00 0 ", re.MULTILINE)
+_DESCRIPTORS = Path("/dev/fd" if sys.platform == "darwin" else "/proc/self/fd")
+_MAX_FILES = 65_536
+_MACOS_FILES = 10_240
 
 
 class MemoryUse(NamedTuple):
@@ -37,16 +47,29 @@ def memory_use() -> MemoryUse:
 
 
 def memory_limit() -> int:
-    """Return the bytes of memory that the host has, or the limit of this process's cgroup if that is less."""
-    files = [_CGROUPS / "memory.max", _CGROUPS / "memory/memory.limit_in_bytes"]
-    with suppress(OSError):
-        own = Path(Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip())
-        files += [_CGROUPS / group / "memory.max" for group in (own, *own.parents)]
+    """Return the bytes of memory that the host has, or the limit of this process's cgroups if that is less."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for file in files:
+    for file in _cgroup_limit_files():
         with suppress(OSError, ValueError):  # "max" means no limit
             limits.append(int(file.read_text()))
     return min(limits)
+
+
+def _cgroup_limit_files() -> Iterator[Path]:
+    """Yield the files that may limit the memory of this process's cgroup and its ancestors, in both versions."""
+    own = {}
+    with suppress(OSError):
+        for line in os.fsdecode(_OWN_CGROUPS.read_bytes()).splitlines():
+            _, controllers, path = line.split(":", 2)
+            own.update(dict.fromkeys(controllers.split(","), Path(path).parts[1:]))
+    # Above `memory.high` the kernel throttles a process so much that a node stops responding.
+    for controller, names in ("", ("memory.max", "memory.high")), ("memory", ("memory.limit_in_bytes",)):
+        root, parts = _CGROUPS / controller, own.get(controller, ())
+        # A container may see the host's path of its cgroup, while only a subtree is mounted.
+        while parts and not os.path.isdir(root.joinpath(*parts)):
+            parts = parts[1:]
+        for depth in range(len(parts) + 1):
+            yield from (root.joinpath(*parts[:depth], name) for name in names)
 
 
 def enlarge_thread_stacks() -> None:
@@ -54,6 +77,7 @@ def enlarge_thread_stacks() -> None:
     if not _is_address_space_limited():
         current = threading.stack_size()  # this also resets the size
         threading.stack_size(max(current, _stack_bytes()))
+        _separate_stacks_before_forks()
 
 
 def enlarge_main_stack() -> None:
@@ -63,6 +87,33 @@ def enlarge_main_stack() -> None:
     if soft != resource.RLIM_INFINITY and soft < size and not _is_address_space_limited():
         with suppress(OSError, ValueError):  # macOS does not let a running stack grow
             resource.setrlimit(resource.RLIMIT_STACK, (size, hard))
+    _separate_stacks_before_forks()  # a limit that this process has inherited is the size of its threads' stacks
+
+
+@cache
+def _separate_stacks_before_forks() -> None:
+    """Keep every fork of this process possible, however many threads it has.
+
+    Linux refuses to fork a process in which one mapping is larger than the memory, even if the mapping is unused.
+    Since glibc 2.42 and Linux 6.13, no inaccessible page separates neighbouring stacks, so they form one mapping.
+    A page with another access hint separates them too, and changes nothing else. Doing that before a fork covers
+    the threads of users and libraries, and the stacks that the C library keeps for reuse.
+    """
+    if sys.platform != "linux":
+        return
+    madvise, stack = ctypes.CDLL(None).madvise, _stack_bytes()
+    madvise.argtypes = ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int
+    piece = stack // 2  # leaves room for a thread that starts just before the fork
+
+    def separate() -> None:
+        with suppress(OSError):  # the fork then reports its own error, if any
+            for mapping in _ANONYMOUS_MAPPING.finditer(_MAPPINGS.read_bytes()):
+                start, end = int(mapping[1], 16), int(mapping[2], 16)
+                if end - start > stack:
+                    for address in range(start + piece, end, piece):
+                        madvise(address, mmap.PAGESIZE, mmap.MADV_RANDOM)
+
+    os.register_at_fork(before=separate)
 
 
 def _stack_bytes() -> int:
@@ -83,6 +134,26 @@ def _is_address_space_limited() -> bool:
         return False
 
 
+def raise_file_limit() -> None:
+    """Raise this process's soft limit on open files to the hard limit, up to 65,536.
+
+    The usual soft limit of 1,024 protects programs that use `select`, which gRPC and asyncio do not.
+    """
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    target = _MAX_FILES if hard == resource.RLIM_INFINITY else min(hard, _MAX_FILES)
+    if soft != resource.RLIM_INFINITY and soft < target:
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
+        except (ValueError, OSError):  # macOS allows less than its hard limit says
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(target, _MACOS_FILES)), hard))
+
+
+def file_limit() -> int:
+    """Return how many files this process may have open."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return _MAX_FILES if soft == resource.RLIM_INFINITY else soft
+
+
 def descriptor_bound() -> int:
     """Return a number above all open file descriptors of this process, for `os.closerange`.
 
@@ -91,5 +162,5 @@ def descriptor_bound() -> int:
     """
     try:
         return max(int(path.name) for path in _DESCRIPTORS.iterdir()) + 1
-    except OSError:  # not Linux, or no descriptor is free for the listing
-        return os.sysconf("SC_OPEN_MAX")
+    except OSError:  # the system has no such list, or no descriptor is free for reading it
+        return min(file_limit(), (1 << 31) - 1)

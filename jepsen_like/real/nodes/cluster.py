@@ -39,6 +39,7 @@ from raftlog.core.membership_change import Demote, Describe, Remove
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.naming import MachineFlag
 from raftlog.server import load_machine
+from raftlog.util.process_limits import raise_file_limit
 
 MOVE_TIMEOUT = 120.0
 """The seconds within which the replicas of a test's state machines have moved."""
@@ -136,6 +137,7 @@ class ProcessCluster(RaftlogCluster[Host]):
         return tuple(f"http://{host.setting.http}" for host in self.hosts.values() if host.setting.http)
 
     async def __aenter__(self) -> Self:
+        raise_file_limit()  # the proxies need more than the 256 files of a shell on macOS
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self.operator)
             await stack.enter_async_context(self.network)

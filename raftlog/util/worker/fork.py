@@ -6,7 +6,7 @@ calls run them in forks, so that they cannot affect each other or hang the check
 
 import gc
 import os
-import select
+import selectors
 import signal
 import socket
 import traceback
@@ -39,9 +39,10 @@ def run_in_fork(work: Callable[[], T], answer: type[T], seconds: float) -> T | N
         signal.setitimer(signal.ITIMER_VIRTUAL, seconds)
         yield work()
 
-    with Fork(answers, type(None)) as fork, suppress(WorkerEnded):
+    with Fork(answers, type(None)) as fork, selectors.DefaultSelector() as selector, suppress(WorkerEnded):
         fork.receive(bool)
-        if select.select([fork], [], [], seconds * _WALL_CLOCK_FACTOR)[0]:
+        selector.register(fork, selectors.EVENT_READ)
+        if selector.select(seconds * _WALL_CLOCK_FACTOR):
             return fork.receive(answer)
         fork.kill()
     return None

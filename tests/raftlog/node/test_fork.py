@@ -2,6 +2,8 @@
 
 import fcntl
 import os
+import signal
+import threading
 from pathlib import Path
 
 import pytest
@@ -38,4 +40,23 @@ async def test_the_child_tries_no_number_above_its_descriptors(
     try:
         assert await forker.begin(lambda: b"%d" % ends[-1]) == b"124"
     finally:
+        forker.close()
+
+
+async def test_half_a_result_is_a_failure() -> None:
+    forker, killed = ProcessForker(), threading.Event()
+    forker._waiting.submit(killed.wait)  # nobody reads the pipe, so the child blocks within its result
+
+    def work() -> bytes:
+        signal.setitimer(signal.ITIMER_REAL, 0.05)
+        return bytes(4 << 20)
+
+    try:
+        result = forker.begin(work)
+        os.waitid(os.P_PID, *forker._children, os.WEXITED | os.WNOWAIT)
+        killed.set()
+        with pytest.raises(ForkFailed, match="was killed"):
+            await result
+    finally:
+        killed.set()
         forker.close()

@@ -1,9 +1,12 @@
-"""With large stacks, SQLite survives its deepest values. Each test has a process, since the setting is global."""
+"""Limits on memory and files, and large stacks. Each test of stacks has a process, since the setting is global."""
 
+import resource
 import subprocess
 import sys
 
 import pytest
+
+from raftlog.util import process_limits
 
 pytestmark = [pytest.mark.medium, pytest.mark.real, pytest.mark.linux]
 
@@ -59,3 +62,54 @@ except MemoryError:
     print(sql.select([Statement("select 7")])[0].rows[0][0], resource.getrusage(0).ru_maxrss < 2 << 20)
 """
     assert output_of(script) == "7 True\n"
+
+
+@pytest.mark.parametrize("memory", ["memory_limit()", "min(memory_limit(), 2 << 30)"])
+def test_a_process_with_merged_stacks_can_fork(memory):
+    script = f"""
+import mmap, os
+from raftlog.util import process_limits
+
+def largest_mapping():
+    ranges = [line.split()[0].split("-") for line in open("/proc/self/maps")]
+    return max(int(end, 16) - int(start, 16) for start, end in ranges)
+
+memory = {memory}
+process_limits.memory_limit = lambda: memory
+enlarge_thread_stacks()
+size = threading.stack_size()
+stacks = [mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE) for _ in range(1_000)]  # without guard pages
+assert largest_mapping() > memory
+if not os.fork():
+    print(largest_mapping() < memory)
+"""
+    assert output_of(script) == "True\n"
+
+
+@pytest.mark.parametrize(
+    "own, file",
+    [
+        ("0::/", "memory.max"),
+        ("0::/a/b", "a/b/memory.high"),
+        ("0::/a/b", "a/memory.max"),
+        ("0::/host/container/a/b", "a/b/memory.max"),
+        ("4:memory:/a/b\n0::/", "memory/a/memory.limit_in_bytes"),
+        ("4:cpu,memory:/a/b", "memory/a/b/memory.limit_in_bytes"),
+        ("4:memory:/docker/1f", "memory/memory.limit_in_bytes"),
+    ],
+)
+def test_the_lowest_limit_of_all_enclosing_cgroups_counts(tmp_path, monkeypatch, own, file):
+    for folder in ("a/b", "memory/a/b", "other"):
+        (tmp_path / folder).mkdir(parents=True)
+    for name, text in {"own": own, "a/b/memory.max": "max", "other/memory.max": "1", file: "4096"}.items():
+        (tmp_path / name).write_text(text + "\n")
+    monkeypatch.setattr(process_limits, "_CGROUPS", tmp_path)
+    monkeypatch.setattr(process_limits, "_OWN_CGROUPS", tmp_path / "own")
+    assert process_limits.memory_limit() == 4096
+
+
+@pytest.mark.parametrize("limit", [resource.RLIM_INFINITY, 1 << 62])
+def test_the_descriptor_bound_fits_a_c_int_without_a_list_of_descriptors(tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(process_limits, "_DESCRIPTORS", tmp_path / "missing")
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (limit, limit))
+    assert 10_240 < process_limits.descriptor_bound() < 1 << 31
