@@ -17,7 +17,6 @@ A replica withholds its state machine's state from clients in five distinct cond
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
-from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Final
@@ -77,6 +76,7 @@ from raftlog.node.state_comparison import StateDigests
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.text import describe_error
 from raftlog.util.units import format_size
 
 MAX_DEFERRED_ENTRIES: Final = 16
@@ -812,10 +812,15 @@ class Replica:
         """The state machine's use of its quota, if it has one."""
         # `isinstance` with the protocol `HasQuota` is slow.
         report = getattr(self.applier.machine, "report_quota_usage", None)
-        with suppress(Exception):  # a bug in a user's class must not stop the node
-            if report is not None and isinstance(usage := report(), QuotaUsage):
-                return usage
-        return None
+        try:
+            usage = None if report is None else report()
+        except Exception as error:  # noqa: BLE001 - a bug in a user's class must not stop the node
+            self.context.skipped_checks.report(
+                "quota", f"report_quota_usage raised {describe_error(error)}", self.group
+            )
+            return None
+        self.context.skipped_checks.clear("quota", self.group)
+        return usage if isinstance(usage, QuotaUsage) else None
 
     @property
     def _quota_warning(self) -> str:

@@ -54,9 +54,16 @@ class SkippedChecks:
                 check.warning, {"kind": LogEvent.CHECK_SKIPPED, "check": name, **fields, **WARNING}
             )
 
-    def clear(self, name: str, group: GroupId | None = None) -> None:
-        """Record that a check has run, whatever its verdict, or is no longer needed."""
-        self._checks.pop((name, group), None)
+    def clear(self, name: str, group: GroupId | None = None) -> SkippedCheck | None:
+        """Record that a check has run, whatever its verdict, or is no longer needed. Return its report, if any."""
+        return self._checks.pop((name, group), None)
+
+    def update(self, name: str, cause: str) -> None:
+        """Report a check of the whole node, or clear the check if `cause` is empty."""
+        if cause:
+            self.report(name, cause)
+        else:
+            self.clear(name)
 
     def clear_group(self, group: GroupId) -> None:
         """Clear the checks of a replica that has left the node."""

@@ -127,6 +127,7 @@ class StateDigests:
             self._context.schedule_full_run()
 
     def _report_failure(self, error: Exception) -> None:
+        self._changed = True  # so that a leader tries again, even without new commands
         reason = str(error) if isinstance(error, ForkFailed) else describe_error(error)
         self._context.skipped_checks.report(
             _CHECK, f"its state could not be compared with those of others: {reason}", self._group

@@ -63,6 +63,7 @@ from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.server.split_dry_run import dry_run_parent
 from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
+from raftlog.server.upgrade_check import STARTUP_CHECKS
 from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.bulk import MAX_PIECE, PieceWanted, SnapshotRequest
@@ -229,11 +230,17 @@ class OperatorService:
             chosen = directory.groups_in_all_layouts(machine) if machine else directory.all_groups
         except NoSuchMachine as error:
             raise CallRefused(Code.NOT_FOUND, str(error)) from None
-        return [
+        differences = [
             (served.name, text)
             for served in chosen
             if node.serves(served.group)
             for text in node.replica(served.group).accept_replay()
+        ]
+        return differences + [
+            (served.name, f"the check {name} was skipped")
+            for served in chosen
+            for name in STARTUP_CHECKS
+            if node.skipped_checks.clear(name, served.group)
         ]
 
     async def transfer(self, group: GroupId, target: NodeId | None) -> NewLeader | LeaderAt:

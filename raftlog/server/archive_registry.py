@@ -32,6 +32,7 @@ ARCHIVER_TIMEOUT: Final[Micros] = 2_500_000
 """An archiver that has not reported for this long counts as dead."""
 
 _MAGIC = b"RAFTLARC"
+REGISTRY_CHECK: Final = "archive_lag"
 _SAVE_EVERY: Micros = 60_000_000
 _MAX_TEXT_LENGTH = 500
 _MAX_GAPS = 256
@@ -86,12 +87,20 @@ class ArchiveRegistry:
         self.saved_marks: dict[int, int] = {}
         self._save_at: Micros = 0
         self._saving = asyncio.Lock()
+        self.load_failure = ""
+        """Why the saved state is unknown, until an archiver reports."""
 
     async def load(self) -> None:
-        """Load the saved state. An unreadable file is ignored, because archivers will report again."""
-        with suppress(DiskError, LogDamaged, StorageRefused):
+        """Load the saved state. If the file is unreadable, the log is kept until an archiver reports again."""
+        try:
             if stored := await load_checksummed(self._disk, FILE, _MAGIC, _Stored, FORMAT):
                 self._records, self.saved_marks = stored.archives, stored.marks
+        except (DiskError, LogDamaged, StorageRefused) as error:
+            if FILE in await self._disk.names():
+                self.load_failure = (
+                    f"the file `{FILE}` cannot be read, so the node keeps its log until an archiver reports: {error}. "
+                    "If the cluster has no archive, delete the file and restart the node"
+                )
 
     def record_report(self, report: ArchiveReport) -> int:
         """Record an archiver's report, and return the id of the archiver that should run (0 if the archive ended).
@@ -100,6 +109,7 @@ class ArchiveRegistry:
             TooManyArchives: the archive is new, and `MAX_ARCHIVES` are already tracked.
         """
         now, wall = self._clock.monotonic(), self._clock.wall()
+        self.load_failure = ""
         # Forget dead archivers. Below, `_save_at = now` marks the changes that cannot wait for the periodic save.
         self._reports = {
             id: entry for id, entry in self._reports.items() if now - entry[1] < ARCHIVER_TIMEOUT
@@ -162,6 +172,8 @@ class ArchiveRegistry:
 
     def needed_after(self, group: GroupId) -> Index | None:
         """Return the index after which archives still need a group's log, or None if no archive needs it."""
+        if self.load_failure:
+            return 0
         indexes = (
             0 if self._is_starting(id) else record.needed_after(group) for id, record in self._records.items()
         )

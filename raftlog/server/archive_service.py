@@ -27,7 +27,7 @@ from raftlog.machine.naming import spec_of_class
 from raftlog.node import Node
 from raftlog.node.group_manager import EndedLog
 from raftlog.node.replica import Replica
-from raftlog.server.archive_registry import ArchiveRegistry, TooManyArchives
+from raftlog.server.archive_registry import REGISTRY_CHECK, ArchiveRegistry, TooManyArchives
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots.manifest import encode_manifest
@@ -154,6 +154,7 @@ class ArchiveService:
             chosen = self._archives.record_report(report)
         except TooManyArchives as error:
             raise CallRefused(Code.FAILED_PRECONDITION, str(error)) from None
+        node.skipped_checks.clear(REGISTRY_CHECK)
         # Release the logs of removed state machines that no archive needs any more.
         for group in node.ended_logs.logs:
             if node.archived(group) is None:

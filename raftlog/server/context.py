@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Never, TypeVar
 
@@ -17,6 +18,7 @@ from raftlog.core.ids import Boot
 from raftlog.machine.command_catalog import encode_catalog
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server.access import Access
+from raftlog.server.archive_registry import REGISTRY_CHECK
 from raftlog.server.build_info import source_digest
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.data_directory import DataDirectory
@@ -96,6 +98,8 @@ class ServerContext:
         self.start = StartupProgress(self.clock, self.log)
         self.files = FileReloader(self.log)
         self.space = self.ports.disk_space()
+        self.space.on_measured = partial(self.skipped_checks.update, "disk_space")
+        self.skipped_checks.update(REGISTRY_CHECK, self.directory.archives.load_failure)
         self.tls = None
         if files := self.options.tls:
             self.tls = ServerTls(files)

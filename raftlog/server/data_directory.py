@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from raftlog.admin.values import Invitation
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.errors import CannotServe
 from raftlog.server.options import ServeOptions
@@ -136,7 +137,7 @@ class DataDirectory:
             entropy=self._clock.entropy,
         )
 
-    async def raise_when_deleted(self) -> None:
+    async def raise_when_deleted(self, skipped_checks: SkippedChecks) -> None:
         """Poll a real directory, and raise `DiskError` once its files are gone.
 
         Writes and syncs of an unlinked log still succeed, so the node would go on counting toward majorities.
@@ -152,6 +153,9 @@ class DataDirectory:
                         "the node writes would be durable. Move the directory back, or replace the node: see "
                         "`raftlog docs membership`"
                     ) from error
+                skipped_checks.report("data_directory", str(error))
+            else:
+                skipped_checks.clear("data_directory")
 
     async def record_joined(self, *, is_ready: bool = False) -> None:
         """Record that a committed membership includes this node and, with `is_ready`, that the node has been ready."""

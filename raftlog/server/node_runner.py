@@ -47,7 +47,14 @@ class NodeRunner:
         self._upgrade_checks = (
             None
             if folder is None
-            else UpgradeChecks(context.options, folder, context.directory.node, context.start, context.log)
+            else UpgradeChecks(
+                context.options,
+                folder,
+                context.directory.node,
+                context.start,
+                context.log,
+                context.skipped_checks,
+            )
         )
 
     async def check_class(self, wal: Wal) -> None:

@@ -161,9 +161,13 @@ class Space(NamedTuple):
 class DiskSpace:
     """Measures disk space in a daemon thread, so that a hung disk blocks neither the node nor its shutdown."""
 
+    on_measured: Callable[[str], None] | None = None
+    """Called on the event loop after each measurement, with the reason why it failed, or with ""."""
+
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._newest: Space | None = None
+        self._failure = ""
         self._pending: asyncio.Future[Space | None] | None = None
 
     async def measure(self) -> Space | None:
@@ -185,19 +189,22 @@ class DiskSpace:
             threading.Thread(
                 target=self._measure, args=(measurement,), name="disk space", daemon=True
             ).start()
-        except RuntimeError:  # out of threads: fall back to the last measurement
+        except RuntimeError as error:  # out of threads: fall back to the last measurement
+            self._failure = str(error)
             measurement.set_result(self._newest)
         return measurement
 
     def _store_result(self, measurement: asyncio.Future[Space | None]) -> None:
         self._pending, self._newest = None, measurement.result()
+        if self.on_measured is not None:
+            self.on_measured(self._failure)
 
     def _measure(self, measurement: asyncio.Future[Space | None]) -> None:
         try:
             usage = shutil.disk_usage(self._directory)
-            space = Space(usage.total, usage.free)
-        except OSError:
-            space = None
+            space, self._failure = Space(usage.total, usage.free), ""
+        except OSError as error:
+            space, self._failure = None, str(error)
         try:
             measurement.get_loop().call_soon_threadsafe(measurement.set_result, space)
         except RuntimeError:

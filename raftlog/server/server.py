@@ -258,7 +258,9 @@ class Server:
                 await self._port.start()
             reloader = self._context.tasks.create_task(self._context.files.run(), name="followed files")
             stack.callback(reloader.cancel)
-            guard = self._context.tasks.create_task(directory.raise_when_deleted(), name="data directory")
+            guard = self._context.tasks.create_task(
+                directory.raise_when_deleted(self._context.skipped_checks), name="data directory"
+            )
             stack.callback(guard.cancel)
             for front_end in self._front_ends:
                 front_end.start()

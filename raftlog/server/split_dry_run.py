@@ -1,7 +1,6 @@
 """Divides a copy of a replica's state as a split would, while the replica keeps serving."""
 
 from collections import deque
-from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -71,7 +70,7 @@ async def _recent_commands(parent: Replica) -> list[bytes]:
     log, bodies = parent.raft.state.log, deque[bytes](maxlen=_MAX_COMMANDS)
     last = min(parent.applied, parent.context.wal.recovered(parent.group).last)
     if (first := max(log.first, last - _MAX_COMMANDS + 1)) <= last:
-        with suppress(CompactedLog, LogDamaged, DiskError):
+        try:
             for entry in await parent.context.wal.read(parent.group, first, last, max_bytes=_MAX_BYTES):
                 bodies.extend(
                     command.body
@@ -80,4 +79,10 @@ async def _recent_commands(parent: Replica) -> list[bytes]:
                     )
                     if command.machine == MACHINE and command.machine_version != MALFORMED_VERSION
                 )
+        except CompactedLog:
+            pass  # as if the dry run had begun a moment later
+        except (LogDamaged, DiskError) as error:
+            raise CallRefused(
+                Code.UNAVAILABLE, f"the recent commands cannot be read for the dry run: {error}"
+            ) from None
     return list(bodies)

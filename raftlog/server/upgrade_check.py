@@ -24,19 +24,23 @@ from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of
 from raftlog.node.replay.file_readers import UnusableFile
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
-from raftlog.node.results.expected_results import describe_changes
+from raftlog.node.results.expected_results import class_identity, describe_changes
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server.build_info import surroundings
 from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import BadMachine
 from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.storage import Wal
+from raftlog.storage.result_log import Header
 from raftlog.upgrade.source_store import SourceStore, remove_ended_code
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.worker import NotImportable
 
 if TYPE_CHECKING:
-    from raftlog.upgrade.process_comparison import GroupHistory, ProcessComparison
+    from raftlog.upgrade.process_comparison import GroupHistory, NotCompared, ProcessComparison
+    from raftlog.upgrade.recorded_results import RecordedResults
+    from raftlog.upgrade.replay import RecordedCommand
 
 T = TypeVar("T")
 
@@ -48,6 +52,13 @@ _SHORT_CHECK_ENTRIES = 500
 """The number of entries that are read of a shard whose check begins after the time is up."""
 _ROUTED_ENTRIES = 40_000
 """The number of entries whose routes are compared, of all shards together."""
+
+_MAX_ATTEMPTS = 3
+"""How often a running node starts a comparison whose files it has meanwhile compacted."""
+
+_CLASS, _ROUTES, _REPLAY = STARTUP_CHECKS = "class_upgrade", "shard_routes", "replay"
+"""The checks that have only one chance to run. `raftlog accept` ends their warnings."""
+_SOURCES = "class_sources"
 
 _MAX_CHANGES = 10
 """Max changed lines that an error message lists. With more, the class was rewritten and none are listed."""
@@ -65,11 +76,12 @@ class UpgradeChecks:
         node: NodeId,
         start: StartupProgress,
         log: Callable[..., None],
+        skipped_checks: SkippedChecks,
     ) -> None:
         self._options = options
         self._directory = directory
         self._make_machine_check = partial(MachineCheck, options, directory, start)
-        self._make_check = partial(UpgradeCheck, options, log)
+        self._make_check = partial(UpgradeCheck, options, log, skipped_checks)
         self._node = node
         sources = SourceStore(directory, options.machine)
         self._checks = {META_GROUP: self._make_check(sources)}
@@ -101,6 +113,7 @@ class UpgradeChecks:
         for check in self._machines.values():
             await check.compare(wal)
             await check.check_recorded_routes(wal)
+            await check.report_unchecked_replays(wal)
 
     def _class_of(self, listed: ListedGroup) -> tuple[type[StateMachine], SourceStore]:
         first = listed.first_group
@@ -204,6 +217,7 @@ class UpgradeCheck:
         self,
         options: ServeOptions,
         log: Callable[..., None],
+        skipped_checks: SkippedChecks,
         sources: SourceStore,
         group: GroupId = META_GROUP,
         name: str = "",
@@ -213,6 +227,7 @@ class UpgradeCheck:
         self.group = group
         self.name = name
         self._sources = sources
+        self._skipped_checks = skipped_checks
         self.log = partial(log, machine=name) if name else log
         self.before = sources.previous_class() if options.check_seconds else None
         """The folder of the class that ran last; None if the current class has run here, or checks are disabled."""
@@ -238,6 +253,10 @@ class UpgradeCheck:
         """Whether the class must be compared before it runs."""
         return self.before is not None and not self.is_accepted
 
+    def has_recorded(self, header: Header) -> bool:
+        """Return whether the previous class has recorded the results under this header."""
+        return self.before is not None and header.sources == self.before.name
+
     def announce(self) -> None:
         """Log what will happen to a changed class."""
         code = self._sources.name
@@ -245,6 +264,10 @@ class UpgradeCheck:
             self.log("compares the changed class with the one before", before=str(self.before), code=code)
         elif self.before is not None:
             self.log("runs a changed class because of --accept-code", code=code)
+
+    def report_skipped(self, name: str, cause: str) -> None:
+        """Show in the node's status that a check of this group could not run."""
+        self._skipped_checks.report(name, cause, self.group)
 
     def rejection(self, difference: str, name: str, remedy: str = "") -> CannotServe:
         """Return the error that stops the node because of a difference in the state machine or shard `name`."""
@@ -276,7 +299,12 @@ class UpgradeCheck:
         try:
             self._sources.store()
         except OSError as error:
-            self.log(f"cannot keep the sources of the class, so its next change will not be checked: {error}")
+            self.report_skipped(
+                _SOURCES,
+                f"cannot keep the sources of the class, so its next change will not be checked: {error}",
+            )
+        else:
+            self._skipped_checks.clear(_SOURCES, self.group)
 
 
 class MachineCheck:
@@ -332,6 +360,7 @@ class MachineCheck:
                 await self._compare_results(session, wal, changed)
                 for check in changed:
                     await self._compare_group(session, wal, check)
+                    await self._check_alone(session, wal, check)
         finally:
             self._start.compared_entries = None
         for check in changed:
@@ -353,7 +382,12 @@ class MachineCheck:
             if check.before is not None or check.is_accepted or not before or before == current:
                 continue
             history = self._history(wal, check.group, 0, _SHORT_CHECK_ENTRIES)
-            if moved := await asyncio.to_thread(self._find_misplaced, history):
+            try:
+                moved = await asyncio.to_thread(self._find_misplaced, history)
+            except (UnusableFile, OSError) as error:
+                check.report_skipped(_ROUTES, f"the recorded commands cannot be read: {error}")
+                continue
+            if moved:
                 raise CannotServe(
                     f"the state machine {check.name}: {moved}, so calls would miss the existing data. "
                     f"{describe_changes(before, current)}. The node was not started, and nothing was changed: undo "
@@ -361,17 +395,37 @@ class MachineCheck:
                 )
 
     def _find_misplaced(self, history: "GroupHistory") -> str:
+        for command in self._commands(history):
+            if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
+                name = method_name_in(command.body)
+                return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
+        return ""
+
+    def _commands(self, history: "GroupHistory") -> list["RecordedCommand"]:
         from raftlog.upgrade.recorded_commands import recorded_commands
 
-        with suppress(UnusableFile, OSError):  # the replay reports damage
-            _, *commands = recorded_commands(
-                self._directory, history.group, history.stretches, history.in_force, self._machine.version
+        return recorded_commands(
+            self._directory, history.group, history.stretches, history.in_force, self._machine.version
+        )[1:]
+
+    async def report_unchecked_replays(self, wal: Wal) -> None:
+        """Report the groups that will replay commands of another class, with which this class was not compared."""
+        for check in self.groups if self._seconds else ():
+            header = wal.results.records_of(check.group).header
+            if not header.epoch or (header.sources, header.variant) == class_identity(self._machine):
+                continue
+            recorded = _recorded_range(wal, check.group)
+            if not recorded or check.is_accepted or check.has_recorded(header):
+                continue
+            history = self._history(wal, check.group, recorded.start - 1, _SHORT_CHECK_ENTRIES)
+            with suppress(UnusableFile, OSError):  # an unreadable log may have commands
+                if not await asyncio.to_thread(self._commands, history):
+                    continue
+            check.report_skipped(
+                _REPLAY,
+                f"other code has acknowledged the entries {recorded[0]} to {recorded[-1]}, and their outcome may "
+                "have changed. Check your data, then run `raftlog accept`",
             )
-            for command in commands:
-                if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
-                    name = method_name_in(command.body)
-                    return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
-        return ""
 
     async def compare_received(self, wal: Wal, groups: Sequence[GroupId]) -> None:
         """Compare the classes on the entries that some `pending` groups have received since startup.
@@ -381,16 +435,27 @@ class MachineCheck:
         """
         checks = [check for check in self.groups if check.group in groups]
         async with self._comparison(checks[0]) as session:
-            if session is not None and (
-                missed := [check for check in checks if await self._has_missed(session, wal, check)]
-            ):
-                await self._compare_routes(session, wal, missed[0])
-                for check in missed:
-                    await self._compare_group(session, wal, check)
+            if session is not None:
+                await self._compare_missed(session, wal, checks)
         for check in checks:
             check.compared_to = None
             if check.group in wal.groups():
                 await asyncio.to_thread(check.store_sources)
+
+    async def _compare_missed(self, session: "_Session", wal: Wal, checks: Sequence[UpgradeCheck]) -> None:
+        def stored() -> list[object]:
+            groups = (check.group for check in self.groups if check.group in wal.groups())
+            return [(wal.recovered(group).base.last, wal.snapshots.newest(group)) for group in groups]
+
+        for _ in range(_MAX_ATTEMPTS):
+            session.skipped.clear()
+            before = stored()
+            if missed := [check for check in checks if await self._has_missed(session, wal, check)]:
+                await self._compare_routes(session, wal, missed[0])
+                for check in missed:
+                    await self._compare_group(session, wal, check)
+            if not session.skipped or stored() == before:
+                return
 
     async def _has_missed(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> bool:
         """Return whether a group has received commands or a snapshot since the first check."""
@@ -399,7 +464,7 @@ class MachineCheck:
         if wal.recovered(check.group).base.last.index > (check.compared_to or 0):
             return True
         history = self._history(wal, check.group, check.compared_to or 0)
-        return bool(await session.run(check, session.comparison.has_commands, history))
+        return bool(await session.run(check, _CLASS, session.comparison.has_commands, history))
 
     async def _compare_routes(self, session: "_Session", wal: Wal, rejecting: UpgradeCheck) -> None:
         """Check that the new class finds the keys of all shards where the old class of `rejecting` has put them."""
@@ -409,34 +474,26 @@ class MachineCheck:
         max_entries = max(_SHORT_CHECK_ENTRIES, _ROUTED_ENTRIES // max(len(stored), 1))
         histories = [self._history(wal, group, 0, max_entries) for group in stored]
         moved = await session.run(
-            self._routing, session.comparison.find_moved_key, rejecting.before, histories, self._shards
+            self._routing,
+            _ROUTES,
+            session.comparison.find_moved_key,
+            rejecting.before,
+            histories,
+            self._shards,
         )
         if moved and not wal.listed.was_removed(self._routing.group):
             raise rejecting.rejection(moved, self._routing.name)
 
     async def _compare_results(self, session: "_Session", wal: Wal, changed: Sequence[UpgradeCheck]) -> None:
         """Check that nothing but the class has changed: the old class must still give the acknowledged results."""
-        from raftlog.upgrade.recorded_results import RecordedResults
-
         now = asyncio.get_running_loop().time
         deadline = now() + self._seconds / 2
         for check in changed:
-            records, recovered = wal.results.records_of(check.group), wal.recovered(check.group)
-            header, start = records.header, (recovered.snapshot or recovered.base.last).index
-            last = min(records.last.index, recovered.last)
-            is_of_old_class = check.before is not None and header.sources == check.before.name
-            is_void = recovered.fenced or header.is_fetching or header.fault
-            if not is_of_old_class or is_void or not header.since <= start < last:
+            if (recorded := _recorded_results(wal, check, deadline - now())) is None:
                 continue
-            recorded = RecordedResults(
-                records,
-                wal.snapshots.newest(check.group),
-                wal.stretches(check.group, start + 1, last),
-                recovered.base.membership.membership.versions,
-                deadline - now(),
-            )
+            header, recovered = recorded.records.header, wal.recovered(check.group)
             step = session.comparison.find_unreproduced
-            if text := await session.run(check, step, check.before, recorded, recovered.versions):
+            if text := await session.run(check, _REPLAY, step, check.before, recorded, recovered.versions):
                 changes = describe_changes(header.surroundings, surroundings(self._machine))
                 problem = f"{REPLAY_DIFFERS_TEXT}, even with the class as it was"
                 raise check.rejection(f"{problem}: {text}. {changes}", check.name, "undo that change")
@@ -448,12 +505,28 @@ class MachineCheck:
         history = self._history(wal, check.group, check.compared_to or 0, max_entries)
         if self._start.compared_entries is not None and history.stretches:
             self._start.compared_entries += wal.recovered(check.group).last - history.stretches[0].first + 1
-        outcome = await session.run(check, session.comparison.compare, check.before, history)
+        outcome = await session.run(check, _CLASS, session.comparison.compare, check.before, history)
         if outcome is None or check.group not in wal.groups():
             return
         if outcome.difference:
             raise check.rejection(outcome.difference, check.name)
         check.log("the changed class behaves like the previous class", commands=outcome.commands)
+
+    async def _check_alone(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> None:
+        """If the old class cannot run, check the new class against the snapshot and the recorded results."""
+        from raftlog.upgrade.process_comparison import ClassUnusable
+
+        if not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
+            return
+        history = self._history(wal, check.group, 0)
+        recorded = _recorded_results(wal, check, self._seconds / len(self.groups))
+        if loss := await session.run(
+            check, _CLASS, session.comparison.find_loss, check.before, history, recorded
+        ):
+            difference = f"{loss} ({_NOT_COMPARED}: {reason})"
+            raise check.rejection(
+                difference, check.name, "start it with the class as it was, or correct the new one"
+            )
 
     def _history(
         self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None
@@ -482,7 +555,7 @@ class MachineCheck:
         try:
             comparison = ProcessComparison(self._directory, spec_of(self._machine))
         except NotImportable as reason:
-            check.log(f"{_NOT_COMPARED}: {reason}")
+            check.report_skipped(_CLASS, f"{_NOT_COMPARED}: {reason}")
             yield None
             return
         loop, thread = asyncio.get_running_loop(), one_thread_executor("class-check")
@@ -491,7 +564,10 @@ class MachineCheck:
             loop.call_later(max(_ABORT_FACTOR * self._seconds, _MIN_ABORT_SECONDS), comparison.stop),
         )
         try:
-            yield _Session(comparison, thread)
+            session = _Session(comparison, thread, {})
+            yield session
+            for (skipped, name), cause in session.skipped.items():
+                skipped.report_skipped(name, f"{_NOT_COMPARED}: {cause}")
         except asyncio.CancelledError:
             comparison.stop()
             raise
@@ -508,16 +584,47 @@ class _Session(NamedTuple):
 
     comparison: "ProcessComparison"
     thread: Executor
+    skipped: dict[tuple[UpgradeCheck, str], "NotCompared"]
+    """The first reason for each skipped check, by group and name."""
 
-    async def run(self, check: UpgradeCheck, step: Callable[..., T], *arguments: object) -> T | None:
-        """Call a method of `comparison`. If the classes cannot be compared, log why and return None."""
-        from raftlog.upgrade.process_comparison import NotCompared
+    async def run(
+        self, check: UpgradeCheck, name: str, step: Callable[..., T], *arguments: object
+    ) -> T | None:
+        """Call a method of `comparison` for the check `name`. If that gives no verdict, note why and return None."""
+        from raftlog.upgrade.process_comparison import LaterSnapshot, NotCompared
 
         try:
             return await asyncio.get_running_loop().run_in_executor(self.thread, step, *arguments)
-        except NotCompared as reason:
+        except LaterSnapshot as reason:  # usual on the last node of an upgrade
             check.log(f"{_NOT_COMPARED}: {reason}")
-            return None
+        except NotCompared as reason:
+            self.skipped.setdefault((check, name), reason)
+        return None
+
+
+def _recorded_range(wal: Wal, group: GroupId) -> range:
+    """Return the indexes that a start replays, and whose results are recorded."""
+    records, recovered = wal.results.records_of(group), wal.recovered(group)
+    header, start = records.header, (recovered.snapshot or recovered.base.last).index
+    if recovered.fenced or header.is_fetching or header.fault or start < header.since:
+        return range(0)
+    return range(start + 1, min(records.last.index, recovered.last) + 1)
+
+
+def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> "RecordedResults | None":
+    """Return the results that the previous class has recorded since the snapshot, if there are any."""
+    from raftlog.upgrade.recorded_results import RecordedResults
+
+    records, indexes = wal.results.records_of(check.group), _recorded_range(wal, check.group)
+    if not indexes or not check.has_recorded(records.header):
+        return None
+    return RecordedResults(
+        records,
+        wal.snapshots.newest(check.group),
+        wal.stretches(check.group, indexes[0], indexes[-1]),
+        wal.recovered(check.group).base.membership.membership.versions,
+        seconds,
+    )
 
 
 def _membership(wal: Wal, group: GroupId) -> Membership:

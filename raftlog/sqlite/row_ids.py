@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL, StatementRules
+from raftlog.sqlite.database_file import DISK_FAILURES
 from raftlog.sqlite.sql_text import quoted
 
 MAX_ROWID = (1 << 63) - 1
@@ -74,5 +75,7 @@ def has_max_rowid(run: Run, table: str) -> bool:
     """Return whether the table has a row with the largest rowid."""
     try:
         return run(f"select 1 from {quoted(table)} where _rowid_ = {MAX_ROWID}").fetchone() is not None
-    except sqlite3.OperationalError:  # the table is WITHOUT ROWID, or was dropped
-        return False
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode & 0xFF in DISK_FAILURES:
+            raise
+        return False  # the table is WITHOUT ROWID, or was dropped

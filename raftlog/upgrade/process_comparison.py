@@ -33,6 +33,7 @@ from raftlog.upgrade.comparison import Comparison, without_failing
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
 from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced
+from raftlog.upgrade.renamed_attributes import find_renamed_attribute
 from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayRequest
 from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
@@ -55,6 +56,14 @@ _SHORT_PASSES = 100, 1000
 
 class NotCompared(Exception):
     """The class could not be compared with the previous one. The message says why; no incompatibility was found."""
+
+
+class ClassUnusable(NotCompared):
+    """One of the classes cannot be loaded, or has ended its process, before anything was compared."""
+
+
+class LaterSnapshot(NotCompared):
+    """The previous class cannot restore the snapshot, because a later class has written it."""
 
 
 class CheckOutcome(msgspec.Struct, frozen=True):
@@ -109,8 +118,16 @@ class ProcessComparison:
         try:
             return self._compare(before, history)
         except _FAILURES as error:
-            if self._compared is not None:  # there was no time for more
-                return CheckOutcome(self._compared, "")
+            if self._compared is not None:
+                if self.is_late or self._is_stopped:  # there was no time for more
+                    return CheckOutcome(self._compared, "")
+                raise NotCompared(
+                    f"the comparison failed after {self._compared} commands: {error}"
+                ) from error
+            if isinstance(error, SnapshotRefused):
+                raise LaterSnapshot(str(error)) from error
+            if isinstance(error, CodeUnusable | WorkerEnded):
+                raise ClassUnusable(str(error)) from error
             raise NotCompared(str(error)) from error
         finally:
             with self._lock:
@@ -163,6 +180,27 @@ class ProcessComparison:
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
 
+    def find_loss(self, before: Path, history: GroupHistory, recorded: RecordedResults | None) -> str:
+        """Describe saved data or a recorded result that the current class loses; "" if none is found.
+
+        The class in `before` is not loaded, so this finds less than `compare`.
+
+        Raises:
+            NotCompared: the current class or a file is unusable, or the check was stopped.
+        """
+        try:
+            self._start_processes(before)
+            self._new.load(VersionSpec(str(self._directory), None, history.in_force.versions, self._machine))
+            if history.snapshot is not None and (rename := self._new.find_rename(history.snapshot)):
+                return rename
+            if recorded is None:
+                return ""
+            # An added attribute changes the digest of the state, and loses nothing.
+            mismatch = self._new.find_unreproduced(msgspec.structs.replace(recorded, compares_states=False))
+            return "" if mismatch is None else mismatch.text
+        except _FAILURES as error:
+            raise NotCompared(str(error)) from error
+
     def has_commands(self, history: GroupHistory) -> bool:
         """Return whether a log may have commands, without starting the processes."""
         try:
@@ -198,6 +236,13 @@ class ProcessComparison:
         The new class is held to that version. The group moves to a later version once its last node has the new
         class, and from then on the two classes may legitimately differ, as through a migration.
         """
+        self._start_processes(before)
+        spec = VersionSpec(str(self._directory), snapshot, versions, self._machine)
+        version = self._old.load(msgspec.structs.replace(spec, kept=str(before))).version
+        self._new.load(msgspec.structs.replace(spec, versions=versions_up_to(versions, version)))
+        return version
+
+    def _start_processes(self, before: Path) -> None:
         with self._lock:
             if self._is_stopped:
                 raise NotCompared("the check was stopped")
@@ -208,10 +253,6 @@ class ProcessComparison:
             self._processes.close()
             self._processes.enter_context(self._old)
             self._processes.enter_context(self._new)
-        spec = VersionSpec(str(self._directory), snapshot, versions, self._machine)
-        version = self._old.load(msgspec.structs.replace(spec, kept=str(before))).version
-        self._new.load(msgspec.structs.replace(spec, versions=versions_up_to(versions, version)))
-        return version
 
     def _commands(self, history: GroupHistory, version: int) -> list[RecordedCommand]:
         return recorded_commands(self._directory, history.group, history.stretches, history.in_force, version)
@@ -265,8 +306,12 @@ class _KeysRequest(msgspec.Struct, frozen=True, tag=True):
     shards: int
 
 
+class _RenameRequest(msgspec.Struct, frozen=True, tag=True):
+    snapshot: Manifest
+
+
 class _Request(msgspec.Struct, frozen=True):
-    content: VersionSpec | ReplayRequest | _RoutesRequest | _KeysRequest | RecordedResults
+    content: VersionSpec | ReplayRequest | _RoutesRequest | _KeysRequest | _RenameRequest | RecordedResults
 
 
 class _Reply(msgspec.Struct, frozen=True):
@@ -275,6 +320,7 @@ class _Reply(msgspec.Struct, frozen=True):
     routes: list[Route] = []
     keys: list[Any] = []
     mismatch: Mismatch | None = None
+    rename: str = ""
     refused: str = ""
     """The reason why the class cannot restore the snapshot, if it cannot."""
     unusable: str = ""
@@ -344,6 +390,10 @@ class VersionProcess:
     def find_unreproduced(self, recorded: RecordedResults) -> Mismatch | None:
         """Return the first recorded result that the class does not reproduce."""
         return self._ask(_Request(recorded)).mismatch
+
+    def find_rename(self, snapshot: Manifest) -> str:
+        """Describe an attribute of the snapshot that the class seems to have renamed; "" if there is none."""
+        return self._ask(_Request(_RenameRequest(snapshot))).rename
 
     def _ask(self, request: _Request) -> _Reply:
         self._worker.send(request)
@@ -421,5 +471,7 @@ def _answer(replayer: Replayer, request: _Request, directory: Path) -> _Reply:
             return _Reply(routes=replayer.routes(bodies))
         case _KeysRequest(shard, shards):
             return _Reply(keys=replayer.stored_keys(shard, shards))
+        case _RenameRequest(snapshot):
+            return _Reply(rename=find_renamed_attribute(replayer.make, snapshot, directory, replayer.folder))
         case RecordedResults() as recorded:
             return _Reply(mismatch=find_unreproduced(replayer.make, recorded, directory, replayer.folder))

@@ -38,7 +38,7 @@ def describe(comparison: Comparison, finding: BehaviorChange, place: Callable[[R
             " out differently when it runs again, so nothing can be said about the change. Test it with check_machine"
         )
     if finding.rename is not None:
-        return _rename_text(new.name, finding.rename.parent, finding.rename.old_name, finding.rename.new_name)
+        return rename_text(new.name, finding.rename.parent, finding.rename.old_name, finding.rename.new_name)
     if finding.kind == "restore":
         return (
             f"{new.name} cannot restore what it wrote before the change: {finding.reason}. For another type of an"
@@ -117,7 +117,8 @@ def _remedy(comparison: Comparison, finding: BehaviorChange, name: str) -> str:
     return f"{approval}; to change it from one entry on, raise `version` and ask `context.version`"
 
 
-def _rename_text(machine: str, parent: str, old_name: str, new_name: str) -> str:
+def rename_text(machine: str, parent: str, old_name: str, new_name: str) -> str:
+    """Explain what a renamed attribute or field would lose, and how to keep it."""
     owner = f"{machine}.{parent}" if parent else machine
     return (
         f"{owner}.{old_name} seems to be {owner}.{new_name} now: snapshots hold it as "

@@ -68,44 +68,45 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
     return machine._predecessor is None or has_stable_digest(machine._predecessor)
 
 
-def capture_attributes(machine: StateMachine) -> Callable[[], AttributeDigest | None]:
-    """Capture a state, and return a function for any thread that digests it. A state without an encoding gives None."""
-    try:
-        view: Any = machine.capture()
-        extra_size = 0
-        for name in machine._state.names if machine._state else ():
-            if isinstance(value := getattr(machine, name, None), defaultdict):
-                view[name] = Encoded(_without_defaults(value))
-                extra_size += _SORTING_BYTES * len(value)
-    except USER_ERRORS:
-        return lambda: None
+def capture_attributes(machine: StateMachine) -> Callable[[], AttributeDigest]:
+    """Capture a state, and return a function for any thread that digests it. Both raise if it has no encoding."""
+    view: Any = machine.capture()
+    extra_size = 0
+    for name in machine._state.names if machine._state else ():
+        if isinstance(value := getattr(machine, name, None), defaultdict):
+            view[name] = Encoded(_without_defaults(value))
+            extra_size += _SORTING_BYTES * len(value)
 
-    def compute() -> AttributeDigest | None:
+    def compute() -> AttributeDigest:
         digest, size = xxhash.xxh3_64(), extra_size
-        try:
-            for piece in machine.write(view):
-                digest.update(piece)
-                size += len(piece)
-        except USER_ERRORS:
-            return None
+        for piece in machine.write(view):
+            digest.update(piece)
+            size += len(piece)
         return AttributeDigest(digest.intdigest(), size)
 
     return compute
 
 
 def digest_attributes(machine: StateMachine) -> AttributeDigest | None:
-    """Capture and digest a state at once."""
-    return capture_attributes(machine)()
+    """Capture and digest a state at once. A state without an encoding gives None, which matches no recorded digest."""
+    try:
+        return capture_attributes(machine)()
+    except USER_ERRORS:
+        return None
 
 
 def _without_defaults(value: defaultdict[Any, Any]) -> bytes:
     """Encode a `defaultdict` without the keys, and the order, that merely reading it in a query can cause.
 
-    Calling the factory could change the state. If its value is unknown, the whole attribute is left out.
+    Calling the factory could change the state. If its value is unknown, the whole attribute is left out. So is an
+    attribute whose items msgspec cannot encode by itself.
     """
     if value.default_factory not in _EMPTY_FACTORIES:
         return b""
-    return b"".join(sorted(map(msgspec.msgpack.encode, filter(itemgetter(1), value.items()))))
+    try:
+        return b"".join(sorted(map(msgspec.msgpack.encode, filter(itemgetter(1), value.items()))))
+    except (TypeError, OverflowError):
+        return b""
 
 
 def snapshot_version(machine: StateMachine, version: int) -> int:

@@ -17,6 +17,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.fingerprint import own_fingerprint
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.digest_budget import digest_cost
 from raftlog.storage.result_log import GroupRecords, Header, ResultRecord
 
@@ -85,10 +86,11 @@ class ExpectedResults:
                 return Mismatch(Unreproduced(entry.index, record.digest), text)
             self._results_equal_at = entry.index
         if (expected := self.states.pop(entry.index, None)) is not None:
-            if state is not None and state.digest != expected:
+            if state is None or state.digest != expected:
+                outcome = "a state that cannot be serialized" if state is None else "another state"
                 subject = self._commands_since(self._state_equal_at, entry)
                 return Mismatch(
-                    Unreproduced(entry.index, expected, is_state=True), f"{subject} now leaves another state"
+                    Unreproduced(entry.index, expected, is_state=True), f"{subject} now leaves {outcome}"
                 )
             self._state_equal_at = entry.index
         return None
@@ -166,10 +168,14 @@ def deliberate_part(header: Header, applier: Applier) -> Header:
     Records bind a replay only while these are the same. A ready-made class comes with the release, and must not
     change its results.
     """
-    newest = applier.class_versions.newest
-    sources = own_fingerprint(newest)
-    variant = f"{newest.__qualname__} {newest.version}" if sources else ""
+    sources, variant = class_identity(applier.class_versions.newest)
     return msgspec.structs.replace(header, sources=sources, variant=variant, skipped=applier.skipped)
+
+
+def class_identity(machine: type[StateMachine]) -> tuple[str, str]:
+    """Return the `sources` and the `variant` of the headers that a class writes."""
+    sources = own_fingerprint(machine)
+    return sources, f"{machine.__qualname__} {machine.version}" if sources else ""
 
 
 def name_command(applier: Applier, entry: Entry, ordinal: int) -> str:

@@ -5,7 +5,6 @@ A command such as `self.total += cents * RATE` may return nothing. Its results t
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -18,18 +17,21 @@ from raftlog.machine.applying.state_parts import (
     digest_attributes,
     has_stable_digest,
 )
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.context import GroupContext
 from raftlog.node.digest_budget import BYTES_PER_MICROSECOND, digest_cost
 from raftlog.node.fork import ForkFailed
 from raftlog.node.results.replay_check import ReplayCheck
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
+from raftlog.util.text import describe_error
 
 SMALL_STATE: Final = 256 << 10
 """The max bytes of a state that is digested before results are sent."""
 _MAX_CAPTURED: Final = 4 << 20
 """The max bytes of a state that is captured and then digested in a thread. A larger state needs a fork."""
 _POLL_SECONDS = 0.25
+_CHECK = "state_digest"
 
 
 class StateRecorder:
@@ -50,6 +52,7 @@ class StateRecorder:
     ) -> None:
         """`is_trusted` returns whether the state is neither fenced nor waiting for a quorum's confirmation."""
         self._context = context
+        self._group = group
         self._budget = context.digest_budget
         self._queue = queue
         self._applier = queue.applier
@@ -118,10 +121,24 @@ class StateRecorder:
     def _record_now(self) -> None:
         applier, self._is_dirty = self._applier, False
         began = self._context.clock.monotonic()
-        if (digest := applier.run_isolated(digest_attributes, applier.machine)) is not None:
+        try:
+            digest = self._digest()
+        except USER_ERRORS as error:
+            self._report_failure(describe_error(error))
+        else:
+            self._context.skipped_checks.clear(_CHECK, self._group)
             digest = self._weigh(digest, self._context.clock.monotonic() - began)
             self._size, self._last = digest.size, (applier.sessions, applier.query_count, digest.digest)
             self._check.record_state(applier.applied.index, digest)
+
+    def _digest(self) -> AttributeDigest:
+        return self._applier.run_isolated(
+            lambda machine: capture_attributes(machine)(), self._applier.machine
+        )
+
+    def _report_failure(self, reason: str) -> None:
+        cause = f"the state was not digested, so a restart checks only the results: {reason}"
+        self._context.skipped_checks.report(_CHECK, cause, self._group)
 
     def _weigh(self, digest: AttributeDigest, took: Micros) -> AttributeDigest:
         """Count a state as larger if it has blocked the event loop twice for longer than its size suggests."""
@@ -151,21 +168,27 @@ class StateRecorder:
             self._size,
         )
         digest, took = None, self._last_took
-        with suppress(ForkFailed):
+        try:
             if estimate <= _MAX_CAPTURED:
+                self._budget.spend_in_background(digest_cost(estimate), now)
+                self._is_dirty = False
                 compute = applier.run_isolated(capture_attributes, machine)
                 took = self._context.clock.monotonic() - now
-                self._budget.spend_in_background(digest_cost(estimate), now)
-                self._is_dirty = False
                 digest = await self._context.offload.run(lambda: applier.run_isolated(compute))
-            elif forker is not None and forker.is_available and not self._context.runs_state_machine_code:
+            elif forker is not None and not forker.is_available:
+                self._report_failure("it needs a fork, which is unsafe while other threads may use NumPy")
+            elif forker is not None and not self._context.runs_state_machine_code:
                 self._budget.spend_in_background(digest_cost(estimate), now)
                 self._is_dirty = False
-                encoded = await forker.begin(
-                    lambda: msgspec.msgpack.encode(applier.run_isolated(digest_attributes, machine))
-                )
-                digest = msgspec.msgpack.decode(encoded, type=AttributeDigest | None)
+                encoded = await forker.begin(lambda: msgspec.msgpack.encode(self._digest()))
+                digest = msgspec.msgpack.decode(encoded, type=AttributeDigest)
+        except ForkFailed as error:
+            self._is_dirty = True  # try again when the budget allows
+            self._report_failure(str(error))
+        except USER_ERRORS as error:
+            self._report_failure(describe_error(error))
         if digest is not None and applier.machine is machine and self._check.epoch == epoch:
+            self._context.skipped_checks.clear(_CHECK, self._group)
             digest = self._weigh(digest, took)
             self._size += digest.size - estimate
             self._check.record_state(index, digest)

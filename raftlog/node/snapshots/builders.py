@@ -24,7 +24,9 @@ from raftlog.core.ids import GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.fingerprint import own_fingerprint
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
+from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.node.context import GroupContext
 from raftlog.node.replay import (
@@ -39,6 +41,7 @@ from raftlog.storage import CompactedLog, DiskError, LogDamaged, Wal
 from raftlog.storage.snapshots import Manifest, SnapshotId, Snapshots
 from raftlog.util.text import describe_error
 
+RESTORE_CHECK = "snapshot_restore"
 MAX_VERIFIED_BYTES = 16 << 20
 """The max bytes of a captured snapshot that is verified by restoring it."""
 
@@ -200,6 +203,11 @@ async def snapshot_by_capture(
             await context.offload.run(
                 partial(applier.run_isolated, verify_snapshot, applier.rebuild, lambda: written)
             )
+            context.skipped_checks.clear(RESTORE_CHECK, group)
+        elif not isinstance(applier.machine, KeepsFiles) and own_fingerprint(applier.class_versions.newest):
+            # Only a user's serialization is in doubt. Without the snapshot, the log would fill the disk.
+            cause = "no second process built the snapshot, and it is too large to restore in the node's own"
+            context.skipped_checks.report(RESTORE_CHECK, cause, group)
         return await writer.commit(point.digest)
     except SnapshotNotTaken:
         await _remove_attempt(snapshots, id)

@@ -167,17 +167,31 @@ class StateRestorer:
         for number in range(len(manifest.own) + 1, len(manifest.parts) + 1):
             started_at = self._context.clock.monotonic()
             try:
-                await self._context.wal.snapshots.check(manifest, number)
+                await self._check_part(manifest, number)
             except SnapshotDamaged as damage:
                 if attempt == self._attempt:
                     await self._replace_damaged_state(manifest, damage)
                 return
-            except DiskError:
-                continue  # the file was removed, because nothing needs it any more
             duration = self._context.clock.monotonic() - started_at
             await asyncio.sleep(duration / 1_000_000)  # leave the disk idle half of the time
             if attempt != self._attempt:
                 return
+
+    async def _check_part(self, manifest: Manifest, number: int) -> None:
+        """Verify one shared file, and retry after disk errors. Raises SnapshotDamaged."""
+        snapshots, skipped = self._context.wal.snapshots, self._context.skipped_checks
+        try:
+            for pause in _retry_pauses():
+                try:
+                    await snapshots.check(manifest, number)
+                    return
+                except DiskError as error:
+                    if manifest not in snapshots.all(self._group):
+                        return  # the file was removed, because nothing needs it any more
+                    skipped.report("snapshot_files", str(error), self._group)
+                await asyncio.sleep(pause)
+        finally:
+            skipped.clear("snapshot_files", self._group)
 
     async def _replace_damaged_state(self, manifest: Manifest, damage: SnapshotDamaged) -> None:
         """Replace a state that has damaged files, unless this node is the only member."""

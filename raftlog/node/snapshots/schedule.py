@@ -27,6 +27,7 @@ from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.context import GroupContext
 from raftlog.node.replay import MachineSpec, spec_of
 from raftlog.node.snapshots.builders import (
+    RESTORE_CHECK,
     ReplayDiverged,
     ReplayOutOfResources,
     ReplayOvertaken,
@@ -415,7 +416,7 @@ class SnapshotSchedule:
         if snapshot_builder is None or self._machine is None or self._failures_in_a_row >= _MAX_REPLAYS:
             return None
         self._overtaken = asyncio.Event()
-        return partial(
+        replay = partial(
             snapshot_by_replay,
             self._context.wal,
             snapshot_builder,
@@ -425,6 +426,13 @@ class SnapshotSchedule:
             urgent=self._since.overdue(self._retention, _URGENT_FACTOR),
             overtaken=self._overtaken,
         )
+
+        async def make() -> Manifest:
+            manifest = await replay()
+            self._context.skipped_checks.clear(RESTORE_CHECK, self._group)
+            return manifest
+
+        return make
 
     def _count_pieces(
         self, pieces: Iterator[bytes | SharedFile], max_bytes: int | None

@@ -10,10 +10,12 @@ from raftlog import ByKey, Machine, command
 from raftlog.admin.members import ChangeUnknown
 from raftlog.admin.splits import plan_split, run_split, split_machine
 from raftlog.core.group_list import NO_GROUPS
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server import ServeOptions
 from raftlog.server.machine_loader import BadMachine
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.server.upgrade_check import UpgradeChecks
+from raftlog.storage.result_log import GroupRecords, Header
 from raftlog.upgrade.source_store import SourceStore
 from tests.integration.splitting.test_tools import operator_of
 from tests.support.cluster import cluster_test, follower_of, run_cluster
@@ -88,12 +90,19 @@ def test_a_node_that_missed_the_split_loads_the_shards_only_with_the_same_keys(t
     run_cluster(scenario, machine=Club)
     ((listed, progress),) = clusters
 
+    no_results = SimpleNamespace(records_of=lambda group: GroupRecords(Header(group)))
+
     def load(machine, shard, **options):
         (folder := tmp_path / machine.__name__).mkdir(exist_ok=True)
         checks = UpgradeChecks(
-            ServeOptions(data_dir=folder, machine=machine, **options), folder, 1, progress, print
+            ServeOptions(data_dir=folder, machine=machine, **options),
+            folder,
+            1,
+            progress,
+            print,
+            SkippedChecks(print),
         )
-        asyncio.run(checks.compare(wal := SimpleNamespace(listed=NO_GROUPS)))
+        asyncio.run(checks.compare(wal := SimpleNamespace(listed=NO_GROUPS, results=no_results)))
         wal.listed = listed  # the node learns of the split after its start
         return checks.load(listed.groups[shard])
 

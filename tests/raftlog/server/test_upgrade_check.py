@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -29,6 +30,7 @@ from raftlog.core.placement import Placement
 from raftlog.core.settings import Settings
 from raftlog.core.versions import MANY_GROUPS
 from raftlog.machine.calls import encode_call
+from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server import Address, CannotServe, Server
 from raftlog.server.http_app import why_not_ready
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
@@ -129,6 +131,7 @@ async def test_other_changes_start(shop: Edit, tmp_path: Path) -> None:
     log = {"on_event": lambda text, fields: events.append(text)}
     async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop), **log):
         pass
+    assert not [each for each in events if "could not run" in each]
     assert "the changed class behaves like the previous class" in events
     events.clear()
     async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop), **log):
@@ -331,6 +334,7 @@ async def test_a_migration_that_has_run_is_no_difference(
     shutil.rmtree(data / "code" / SourceStore(data, new.Shop).name)
     async with Server(options(data, new.Shop), on_event=lambda text, fields: events.append((text, fields))):
         pass
+    assert not [text for text, _ in events if "could not run" in text]
     compared = [
         fields["commands"]
         for text, fields in events
@@ -345,8 +349,10 @@ async def test_a_migration_that_has_run_is_no_difference(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["missing", "cut off", "empty folder", "cannot be imported"])
-async def test_a_node_starts_where_nothing_can_be_compared(shop: Edit, tmp_path: Path, damage: str) -> None:
-    data, events = tmp_path / "n1", []
+async def test_without_the_old_class_only_a_harmless_change_starts(
+    shop: Edit, tmp_path: Path, damage: str
+) -> None:
+    data = tmp_path / "n1"
     await sell(data, shop())
     [kept] = (data / "code").iterdir()
     match damage:
@@ -359,13 +365,50 @@ async def test_a_node_starts_where_nothing_can_be_compared(shop: Edit, tmp_path:
         case _:
             (tmp_path / "gone.txt").write_text("x")
             module = shop(Change({"from enum": f"open({str(tmp_path / 'gone.txt')!r}).close()\nfrom enum"}))
-            async with Server(options(data, module.Shop)):
-                pass
+            await sell(data, module)
             (tmp_path / "gone.txt").unlink()
-    changed = shop(REWRITES["a renamed field"])
-    async with Server(options(data, changed.Shop), on_event=lambda text, fields: events.append(text)):
-        pass
-    assert [each for each in events if "was not compared with the one before" in each]
+    assert "(Shop.sell) now has another result" in await refusal(data, shop(REWRITES["a renamed field"]))
+    async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop)) as server:
+        assert skipped_checks(server) == {"class_upgrade", "replay"}
+        assert "was not compared with the one before" in str(server.status().impairments)
+
+
+def skipped_checks(server: Server) -> set[str]:
+    return {check.name for check in server.node.measures().skipped_checks}
+
+
+@pytest.mark.medium
+async def test_a_renamed_attribute_is_found_without_the_old_class(shop: Edit, tmp_path: Path) -> None:
+    data, old = tmp_path / "n1", shop()
+    async with member(data, old.Shop) as server:
+        async with Client([str(server.address)]) as client:
+            await client.call(old.Shop.sell, old.Item("tea", 250))
+        await snapshot(server)
+    next(data.glob("code/*/class.json")).unlink()
+    assert "Shop.income seems to be Shop.turnover" in await refusal(
+        data, shop(REWRITES["a renamed attribute"])
+    )
+    async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop)) as server:
+        assert skipped_checks(server) == {"class_upgrade"}
+
+
+@pytest.mark.medium
+async def test_an_unchecked_replay_shows_until_it_is_accepted(shop: Edit, tmp_path: Path) -> None:
+    data = tmp_path / "n1"
+    await sell(data, shop())
+    shutil.rmtree(data / "code")
+    async with member(data, shop(ALLOWED["a removed attribute"]).Shop) as server, Operator() as operator:
+        assert skipped_checks(server) == {"replay"}
+        [(_, accepted)] = await operator.accept_replay(str(server.address), "")
+        assert (accepted, skipped_checks(server)) == ("the check replay was skipped", set())
+
+
+async def test_sources_that_cannot_be_stored_show(
+    shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SourceStore, "store", Mock(side_effect=PermissionError("denied")))
+    async with member(tmp_path / "n1", shop().Shop) as server:
+        assert skipped_checks(server) == {"class_sources"}
 
 
 @pytest.mark.medium
@@ -535,7 +578,7 @@ def test_a_replica_returns_after_its_class_has_changed(shop: Edit, tmp_path: Pat
         fields = {"name": "shop", "spec": "changed_shop:Shop", "machine": "Shop", "membership": Membership()}
         return ListedGroup(id=1, slot=0, placement=placement, **fields)
 
-    start = partial(UpgradeChecks, options(tmp_path), tmp_path, 1, None, print)
+    start = partial(UpgradeChecks, options(tmp_path), tmp_path, 1, None, print, SkippedChecks(print))
     shop()
     start().load(placed_on(1, epoch=1))
     changed, checks = shop(REWRITES["a reordered enum"]), start()

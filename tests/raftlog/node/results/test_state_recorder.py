@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict
 
+import pydantic
 import pytest
 
 from raftlog import Machine, command
@@ -88,3 +89,42 @@ def test_the_size_of_a_defaultdict_counts_the_items_that_are_left_out():
     till.sold.update(dict.fromkeys(map(str, range(10_000)), 0))
     assert digest_attributes(till).digest == empty.digest
     assert digest_attributes(till).size > SMALL_STATE
+
+
+@cluster_test(machine=Till, nodes=1)
+async def test_a_state_without_an_encoding_shows_until_it_has_one(world):
+    node_of(world.hosts[0]).replica(META_GROUP).applier.machine.padding = object()
+    await run(world, (Till.note,))
+    assert "the check state_digest could not run" in warnings_of(world.hosts[0])
+    await run(world, (Till.grow, 1))
+    assert all_serve(world)
+
+
+@cluster_test(machine=Till, nodes=1)
+async def test_a_replayed_state_without_an_encoding_is_a_difference(world):
+    await run(world, (Till.sell_quietly, 10))
+    await restart(world, rate=2j)
+    await asyncio.sleep(2)
+    assert not node_of(world.hosts[0]).serving
+    assert "now leaves a state that cannot be serialized" in warnings_of(world.hosts[0])
+
+
+class Order(pydantic.BaseModel):
+    cents: int
+
+
+class Orders(Machine):
+    by_user: dict[str, list[Order]]
+
+    def __init__(self):
+        self.by_user = defaultdict(list)
+
+    @command
+    def add(self) -> None:
+        self.by_user["ann"].append(Order(cents=1))
+
+
+@cluster_test(machine=Orders, nodes=1)
+async def test_a_defaultdict_of_models_does_not_prevent_the_digest(world):
+    await run(world, (Orders.add,))
+    assert all_serve(world)
