@@ -44,7 +44,7 @@ class SkippedChecks:
     def report(self, name: str, cause: str, group: GroupId | None = None) -> None:
         """Show that a check could not run, until `clear` is called. Only a new cause is logged.
 
-        `name` is a label in the metrics, so it must be a constant. docs/metrics.md lists the names.
+        `name` is a label in the metrics, so it must be a constant. `raftlog docs metrics` lists the names.
         """
         check = SkippedCheck(name, group, cause[:_MAX_CAUSE_LENGTH])
         if self._checks.get((name, group)) != check:
