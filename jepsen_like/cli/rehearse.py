@@ -18,6 +18,7 @@ from jepsen_like.real.rehearsal.report import Options, Report
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
 from raftlog.cli.parameters import WholeDuration
+from raftlog.util.stray_files import list_folder
 
 _EXIT_CODES = {"passed": Exit.CLEAN, "failed": Exit.FAILED, "invalid": Exit.INVALID}
 
@@ -96,7 +97,7 @@ def _prepare(directory: Path | None) -> Path:
             Path("runs").mkdir(exist_ok=True)
             return Path(tempfile.mkdtemp(prefix="rehearsal-", dir="runs"))
         directory.mkdir(parents=True, exist_ok=True)
-        if any(directory.iterdir()):
+        if list_folder(directory):
             raise click.ClickException(f"{directory} is not empty: choose another --dir")
     except OSError as error:
         raise click.ClickException(f"{error.filename} cannot be used: {error.strerror}") from None

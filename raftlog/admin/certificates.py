@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from raftlog.util.stray_files import list_folder
 from raftlog.util.text import read_file
 
 AUTHORITY = "ca"
@@ -86,7 +87,7 @@ class Authority:
             CannotCertify: a certificate cannot be read.
         """
         host_by_node: dict[str, str] = {}
-        for cert in sorted(self._directory.glob("*.pem")):
+        for cert in (path for path in list_folder(self._directory) if path.suffix == ".pem"):
             if hosts := () if cert == self.cert else _hosts_of(_load_certificate(cert)):
                 named = (host for host in hosts if host not in (cert.stem, *_LOCAL_HOSTS))
                 host_by_node[cert.stem] = next(named, "127.0.0.1")

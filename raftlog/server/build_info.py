@@ -19,6 +19,7 @@ import xxhash
 
 from raftlog import __version__
 from raftlog.machine.applying.dependencies import inputs, libraries
+from raftlog.util.stray_files import is_stray
 
 _PACKAGE = Path(__file__).parents[1]
 _UNKNOWN = "unknown"
@@ -36,7 +37,7 @@ def source_digest() -> str:
     A server calls this at startup, because an upgrade may replace the files while the server runs.
     """
     digest = xxhash.xxh3_64()
-    files = sorted(_PACKAGE.rglob("*.py"))
+    files = sorted(file for file in _PACKAGE.rglob("*.py") if not is_stray(file.name))
     for file in files:
         digest.update(f"{file.relative_to(_PACKAGE).as_posix()}\n".encode())
         digest.update(file.read_bytes())

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from raftlog.storage.disk import DiskError
 from raftlog.util.fsync import sync_contents, sync_path
+from raftlog.util.stray_files import list_folder
 
 
 class Journal(Protocol):
@@ -55,8 +56,11 @@ class LocalJournal:
         self._has_new_name = False
 
     async def numbers(self) -> list[int]:
-        names = await self._call(lambda: os.listdir(self._folder) if self._folder.exists() else [])
-        return sorted(int(name) for name in names if name.isascii() and name.isdecimal())
+        def is_ours(path: Path) -> bool:
+            return path.name.isdecimal() and path == self._path(int(path.name)) and path.is_file()
+
+        paths = await self._call(lambda: list(filter(is_ours, list_folder(self._folder))))
+        return sorted(int(path.name) for path in paths)
 
     async def read(self, number: int) -> bytes:
         content: bytes = await self._call(self._path(number).read_bytes)

@@ -22,6 +22,7 @@ from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
 from raftlog.storage.errors import StorageRefused
 from raftlog.storage.journal import LocalJournal
 from raftlog.util.fsync import sync_contents, sync_file, sync_path
+from raftlog.util.stray_files import is_stray
 
 LOCK: Final = "lock"
 RESULTS: Final = "results"
@@ -146,7 +147,11 @@ class LocalDisk:
 
     def _names(self) -> list[str]:
         with self._opener.wait_for(lambda: os.scandir(self.directory)) as entries:
-            return sorted(file.name for file in entries if file.name != LOCK and file.is_file())
+            return sorted(
+                file.name
+                for file in entries
+                if file.name != LOCK and not is_stray(file.name) and file.is_file()
+            )
 
     def _sync_names(self) -> None:
         descriptor = self._opener.wait_for(lambda: os.open(self.directory, os.O_RDONLY | os.O_CLOEXEC))

@@ -2,13 +2,15 @@
 
     code/<fingerprint>/class.json       the module and name of the class, and the list of stored modules
     code/<fingerprint>/<module>.py      the source of each module
+    code/<fingerprint>/last-run         empty; modified whenever the class starts
 
 Groups other than 0 use `code-<group>`. Every node routes the calls of a sharded state machine, even without a replica,
 and keeps that class in `code-shards-<first group>` too. A node stores the sources once the class has passed its
-checks. The folder with the newest modification time belongs to the class that ran last.
+checks.
 """
 
 import os
+import re
 import shutil
 import sys
 from collections.abc import Sequence
@@ -28,11 +30,14 @@ from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.machine.applying.fingerprint import digest_of, sources
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_file
+from raftlog.util.stray_files import list_folder
 from raftlog.util.worker import importing_machine
 
 FOLDER = "code"
 _SHARDS_FOLDER = f"{FOLDER}-shards"
 _INDEX = "class.json"
+_LAST_RUN = "last-run"
+_FINGERPRINT = re.compile("[0-9a-f]{16}")
 _UNFINISHED = "unfinished"
 _MAX_CLASSES = 5
 """The max number of stored classes. The least recently run class is removed first."""
@@ -144,8 +149,9 @@ class SourceStore:
         elif (index := self._read_index()) is not None and index.have_run[-1:] != (self._spec,):
             earlier = index.have_run or (f"{index.module}:{index.path}",)
             (self._write_index(earlier) / _INDEX).replace(target / _INDEX)
-            (self._folder / _UNFINISHED).rmdir()
-        os.utime(target)
+            shutil.rmtree(self._folder / _UNFINISHED, ignore_errors=True)
+        (target / _LAST_RUN).touch(self._mode & 0o666)
+        os.utime(target)  # for earlier releases
         for old in _by_age(self._folder)[:-_MAX_CLASSES]:
             shutil.rmtree(old, ignore_errors=True)
 
@@ -187,22 +193,37 @@ def read_stored_sources(
     """Return the fingerprint and the stored files of the running class; both empty if missing or unreadable."""
     with suppress(OSError, ValueError):
         newest = _by_age(_folder_of(directory, group))[-1:]
-        files = {
-            file.name: file.read_bytes() for folder in newest for file in folder.iterdir() if file.is_file()
-        }
+        files = {name: (folder / name).read_bytes() for folder in newest for name in _file_names(folder)}
         if msgspec.json.decode(files.get(_INDEX, b""), type=StoredClass).module == machine.__module__:
             return newest[0].name, files
     return "", {}
 
 
+def _file_names(folder: Path) -> list[str]:
+    """Return the names of a stored class's index and sources. Raises OSError or ValueError."""
+    index = msgspec.json.decode((folder / _INDEX).read_bytes(), type=StoredClass)
+    return [_INDEX, *(f"{module.name}.py" for module in index.modules)]
+
+
 def _by_age(folder: Path) -> list[Path]:
     """Return the folders of the stored classes, least recently run first."""
     with suppress(OSError):
-        return sorted(
-            (entry for entry in folder.iterdir() if entry.name != _UNFINISHED),
-            key=lambda entry: entry.stat().st_mtime_ns,
-        )
+        classes = [
+            path for path in list_folder(folder) if _FINGERPRINT.fullmatch(path.name) and path.is_dir()
+        ]
+        return sorted(classes, key=lambda path: _dated_by(path).stat().st_mtime_ns)
     return []
+
+
+def _dated_by(folder: Path) -> Path:
+    """Return the file or folder whose modification time says when a stored class last ran."""
+    if (folder / _LAST_RUN).exists():
+        return folder / _LAST_RUN
+    # Releases before 0.5.0 touched only the folder, as every stray file does. The index dates the first run.
+    with suppress(OSError, ValueError):  # loading the class reports a damaged index
+        if set(os.listdir(folder)) != set(_file_names(folder)):
+            return folder / _INDEX
+    return folder
 
 
 def remove_ended_code(directory: Path, listed: GroupList, node: NodeId) -> None:

@@ -2,6 +2,7 @@
 
 - `clock`, `timestamps`, `units`: the system clocks; parsing and formatting of times, durations and sizes.
 - `text`, `file_watcher`, `fsync`: reading text files, detecting file changes, durable syncs.
+- `stray_files`: folder listings without the files that other programs leave behind.
 - `event_loop`, `native_threads`, `worker`: asyncio helpers, OS threads under gevent, worker processes.
 - `process_limits`: the limits on memory and open files, and stacks that are large enough for SQLite's recursion.
 - `startup`: the check of the operating system, and SIGTERM for a container's first process.

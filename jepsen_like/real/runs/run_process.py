@@ -22,6 +22,7 @@ from jepsen_like.real.runs.run import run
 from jepsen_like.real.system import HostFailed
 from jepsen_like.real.trial import Trial
 from jepsen_like.workloads.registry import OVER_HTTP, WORKLOADS
+from raftlog.util.stray_files import list_folder
 
 TRIAL = "trial.json"
 """The file that holds a run's options. The file is written first, and stays locked until the run ends."""
@@ -40,7 +41,7 @@ def locked_folder(folder: Path, trial: Trial) -> Iterator[None]:
     """
     encoded = msgspec.json.encode(trial)
     path = folder / TRIAL
-    if folder.exists() and any(folder.iterdir()):
+    if list_folder(folder):
         if not path.exists() or path.read_bytes() != encoded:
             raise DirectoryInUse(
                 f"{folder} holds another run, or a part of one: remove it, or give another --dir"

@@ -9,6 +9,7 @@ from jepsen_like.real.trial import Report
 from jepsen_like.report.pages.index_page import index_page
 from jepsen_like.report.pages.run_page import run_page
 from raftlog.util.aliases import former_keywords
+from raftlog.util.stray_files import list_folder
 
 PAGE = "index.html"
 REPORT = "report.json"
@@ -48,7 +49,7 @@ def write_run(directory: Path) -> Path:
             history = read_jsonl(lines)
     except OSError as error:
         raise NoRun(f"{directory / HISTORY} cannot be read: {error}") from error
-    files = sorted(path for path in directory.iterdir() if path.name != PAGE)
+    files = [path for path in list_folder(directory) if path.name != PAGE]
     return _write(directory / PAGE, run_page(report, history, files))
 
 

@@ -18,6 +18,7 @@ from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.parameters import DIRECTORY
 from raftlog.cli.terminal import print_note, progress
 from raftlog.client.cluster_file import ClusterFailed
+from raftlog.util.stray_files import list_folder
 
 
 @click.command("demo")
@@ -51,7 +52,7 @@ def command(context: click.Context, keep: bool, directory: Path | None, keys: in
 
     Every key is read back through every node. Exit code 1: a guarantee was violated.
     """
-    if directory is not None and directory.exists() and any(directory.iterdir()):
+    if directory is not None and list_folder(directory):
         raise click.UsageError(f"{directory} is not empty: the demonstration needs a directory of its own")
     home = directory or Path(tempfile.mkdtemp(prefix="raftlog-"))
     invocation = context.ensure_object(Invocation)

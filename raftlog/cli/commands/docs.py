@@ -16,6 +16,7 @@ from pathlib import Path
 import click
 
 from raftlog.cli.invocation import Invocation, json_option
+from raftlog.util.stray_files import list_folder
 
 _PACKAGE = Path(__file__).parents[2]
 _INDEX_ENTRY = re.compile(r"- \[(?P<title>[^]]+)\]\((?P<path>[^)#]+\.md)\): (?P<subject>.*)")
@@ -128,7 +129,7 @@ def find_page(name: str) -> Page:
     Raises:
         NoSuchPage: there is no such page. The message suggests similar names.
     """
-    deploy = [Page(file, file.name) for file in sorted(manual_root().glob("docs/deploy/*"))]
+    deploy = [Page(file, file.name) for file in list_folder(manual_root() / "docs/deploy")]
     known = {page.name: page for page in (*pages(), *deploy)}
     wanted = name.rpartition("/")[2].lower().removesuffix(".md")
     wanted = FORMER_NAMES.get(wanted, wanted)

@@ -34,6 +34,7 @@ from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.console.time_series import FINE_SECONDS
 from raftlog.server.http.routing import CALLER_ROLE, Handler, HttpRefused, Route, json_response
 from raftlog.transport.tls import BadTlsFiles
+from raftlog.util.stray_files import is_stray
 from raftlog.util.units import parse_duration
 
 ENTRIES_SHOWN = RECENT_ENTRIES
@@ -203,6 +204,8 @@ def _seconds(request: web.Request) -> float:
 def _static_routes() -> Iterator[Route]:
     """Yield a route for each static file. `/` needs a role, so that the browser prompts for a token at once."""
     for file in files("raftlog.server.console").joinpath("static").iterdir():
+        if is_stray(file.name):
+            continue
         handler = _file_handler(file.read_bytes(), file.name.rpartition(".")[2])
         if file.name == "index.html":
             yield Route("GET", "/", AccessRole.READ, handler)

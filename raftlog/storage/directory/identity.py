@@ -8,7 +8,6 @@ import contextlib
 import os
 import struct
 from pathlib import Path
-from typing import Final
 
 import msgspec
 import xxhash
@@ -23,6 +22,7 @@ from raftlog.storage.segments.format import FORMAT, segment_name, segment_sequen
 from raftlog.storage.segments.segment import read_header, remove_unfinished, segment_sequences
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
+from raftlog.util.stray_files import list_folder
 
 FILE = "identity"
 RESTORING = "restoring"
@@ -210,23 +210,17 @@ async def has_log(disk: Disk) -> bool:
     return any(segment_sequence(name) is not None for name in await disk.names())
 
 
-_IGNORED_NAMES: Final = (LOCK, "lost+found")
-"""Names that an unused directory may hold: our lock file and the file system's own folder."""
 _MAX_LISTED = 3
 _MAX_SEARCHED = 200
 """The max subfolders of one folder that are searched for data directories, so that a start stays quick."""
 
 
 def directory_contents(directory: Path) -> list[str]:
-    """Return the sorted names of a directory's files and folders, except `lock` and `lost+found`.
+    """Return the sorted names of a directory's files and folders, except `lock` and stray files.
 
     The list is empty if the directory does not exist.
     """
-    return (
-        sorted(path.name for path in directory.iterdir() if path.name not in _IGNORED_NAMES)
-        if directory.is_dir()
-        else []
-    )
+    return [path.name for path in list_folder(directory) if path.name != LOCK] if directory.is_dir() else []
 
 
 def reject_foreign_files(directory: Path) -> None:

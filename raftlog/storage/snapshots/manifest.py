@@ -21,6 +21,7 @@ a transfer that began from one node can resume from any node that has the same s
 """
 
 import hashlib
+import re
 from collections.abc import Iterable
 from typing import Final
 
@@ -38,6 +39,9 @@ SUFFIX: Final = ".snap"
 PART_SUFFIX: Final = ".part"
 SHARED_SUFFIX: Final = ".shared"
 
+_MANIFEST_NAME = re.compile("[0-9]{16,}-[0-9]{16,}-[0-9a-f]{16}" + re.escape(SUFFIX))
+_PART_NAME = re.compile(r"[0-9a-f]{16}\.[0-9]{4,}" + re.escape(PART_SUFFIX))
+_SHARED_NAME = re.compile("[0-9a-f]{64}" + re.escape(SHARED_SUFFIX))
 _MAGIC = b"RAFTLSNP"
 _SHA_256 = 32
 
@@ -154,17 +158,17 @@ def parse_snapshot_id(name: str) -> str | None:
 
 def is_manifest(name: str) -> bool:
     """Return whether a file name belongs to a snapshot manifest."""
-    return name.endswith(SUFFIX)
+    return _MANIFEST_NAME.fullmatch(name) is not None
 
 
 def is_part(name: str) -> bool:
     """Return whether a file name belongs to an unshared snapshot part."""
-    return name.endswith(PART_SUFFIX)
+    return _PART_NAME.fullmatch(name) is not None
 
 
 def is_shared(name: str) -> bool:
     """Return whether a file name belongs to a shared snapshot part."""
-    return name.endswith(SHARED_SUFFIX)
+    return _SHARED_NAME.fullmatch(name) is not None
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
