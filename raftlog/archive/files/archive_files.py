@@ -10,6 +10,7 @@ import zstandard
 from raftlog.archive.errors import ArchiveDamaged, ArchiveError, FileMissing, StoreFailed
 from raftlog.archive.files.encryption import Keys, WrongKey
 from raftlog.archive.files.format import (
+    CHECKSUMS,
     CODE,
     FORGOTTEN,
     FORMAT,
@@ -23,7 +24,12 @@ from raftlog.archive.files.format import (
     Identity,
     Mark,
     SnapshotFile,
+    SnapshotInfo,
+    checksum_name,
+    checksummed_file,
     folder,
+    is_archive_file,
+    is_encrypted,
     mark_name,
     numbered,
     numbers_in,
@@ -33,6 +39,7 @@ from raftlog.core.ids import ClusterId, GroupId
 from raftlog.storage.errors import LogDamaged, StorageRefused
 from raftlog.storage.snapshots import Manifest
 from raftlog.storage.snapshots.manifest import decode_manifest
+from raftlog.util.stray_files import is_stray
 
 T = TypeVar("T")
 
@@ -41,10 +48,7 @@ _COMPRESSION_LEVEL = 1
 _FEED_BYTES = 1 << 16
 """The bytes fed to a decompressor at a time. Kept small, because it copies all input after the end of its frame."""
 _MARK_READ_ATTEMPTS = 3
-_PLACEHOLDERS = (".DS_Store", ".bzEmpty", ".emptyFolderPlaceholder", ".gitkeep", ".keep", "desktop.ini")
-"""Files that consoles and file managers put into an empty folder."""
-_FOLDERS = (MARKS, FORGOTTEN, CODE, "groups/")
-_AGE_HEADER = b"age-encryption.org/"
+_FOLDERS = (MARKS, FORGOTTEN, CODE, CHECKSUMS, "groups/")
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
 
@@ -64,6 +68,8 @@ class ArchiveFiles:
         self.identity = identity
         self.keys = keys
         self._suffix = ".zst.age" if identity.encrypted else ".zst"
+        self._pending_checksums: set[str] = set()
+        """The checksums whose files are being written."""
 
     @classmethod
     def open(cls, store: Store, keys: Keys) -> Self:
@@ -71,7 +77,7 @@ class ArchiveFiles:
         try:
             content = store.read(IDENTITY)
         except FileMissing:
-            if store.names(MARKS):
+            if any(map(is_archive_file, store.names(MARKS))):
                 # An archiver removes the file for a moment when it raises the format, and may die in that moment.
                 unknown = cls(store, Identity(format=FORMAT, id="", cluster="", encrypted=False), keys)
                 with suppress(ArchiveDamaged):
@@ -116,7 +122,7 @@ class ArchiveFiles:
         try:
             store.read(IDENTITY)
         except FileMissing:
-            others = [name for name in store.names("") if name not in _PLACEHOLDERS]
+            others = [name for name in store.names("") if not any(map(is_stray, name.split("/")))]
             new_identity = Identity(
                 format=FORMAT, id=f"{id:016x}", cluster=f"{cluster:016x}", encrypted=keys.can_write
             )
@@ -193,11 +199,15 @@ class ArchiveFiles:
             raise ArchiveError(
                 f"{self.store.place} has other files ({others[0]}): name a place that is empty"
             )
-        contents = [name for name in names if "/entries/" in name or "/parts/" in name]
-        encrypted = contents[0].endswith(".age") if contents else self.identity.encrypted
+        contents = [name for name in self.names("groups/") if "/entries/" in name or "/parts/" in name]
+        encrypted = is_encrypted(contents[0]) if contents else self.identity.encrypted
         return msgspec.structs.replace(self.identity, encrypted=encrypted)
 
     # -- names
+
+    def names(self, folder: str) -> list[str]:
+        """Return the sorted names of the archive's files under a folder, without the files of other programs."""
+        return list(filter(is_archive_file, self.store.names(folder)))
 
     def entries_name(self, group: GroupId, file: EntriesFile) -> str:
         """Return the name in the store of a group's file of entries."""
@@ -215,6 +225,11 @@ class ArchiveFiles:
         """Return the name in the store of the class sources with this fingerprint."""
         return CODE + sources + self._suffix
 
+    def files_of(self, group: GroupId, info: SnapshotInfo) -> list[str]:
+        """Return the names in the store of a snapshot's manifest, parts and class sources."""
+        parts = [self.part_name(group, part) for part in info.parts]
+        return [*parts, self.code_name(info.sources)] if info.sources else parts
+
     # -- writing
 
     def write(self, name: str, frames: bytes) -> bool:
@@ -222,11 +237,24 @@ class ArchiveFiles:
 
         Return False if an intact file of that name exists. That file stays, whatever its content.
         """
-        content = self.keys.encrypt(frames) if name.endswith(".age") else frames
+        if not is_encrypted(name):
+            return self._create(name, frames)
+        content = self.keys.encrypt(frames)
+        checksum = checksum_name(name, content)
+        self._pending_checksums.add(checksum)
+        try:
+            self.store.create(checksum, b"")
+            return self._create(name, content)
+        finally:
+            self._pending_checksums.discard(checksum)
+
+    def _create(self, name: str, content: bytes) -> bool:
         is_new = self.store.create(name, content)
         if not is_new:
             with suppress(FileMissing):
-                if self.is_intact(name, self.store.read(name)):
+                if self.is_intact(name, existing := self.store.read(name)):
+                    if is_encrypted(name) and existing != content:
+                        self.store.remove([checksum_name(name, content)])
                     return False  # from another archiver, or from a write whose response was lost
                 self.store.remove([name])
             is_new = self.store.create(name, content)
@@ -245,7 +273,7 @@ class ArchiveFiles:
 
     def read(self, name: str) -> bytes:
         """Return the decrypted and decompressed content of a file."""
-        return b"".join(self._frames(name))
+        return b"".join(self._frames(name, self.store.read(name)))
 
     def read_json(self, name: str, kind: type[T]) -> T:
         """Read a compressed JSON file, and decode it as `kind`."""
@@ -264,7 +292,7 @@ class ArchiveFiles:
     def batches(self, group: GroupId, file: EntriesFile) -> Iterator[Batch]:
         """Yield the batches in a file of entries, verifying each entry's checksum, group and index."""
         name, index = self.entries_name(group, file), file.first
-        for frame in self._frames(name):
+        for frame in self._frames(name, self.store.read(name)):
             try:
                 batch = _decode_batch(frame)
             except ValueError as error:
@@ -277,21 +305,10 @@ class ArchiveFiles:
         if index != file.last + 1:
             raise self.damaged(name, f"it ends with entry {index - 1}")
 
-    def is_intact(self, name: str, content: bytes) -> bool:
-        """Return whether a file's stored content is intact, as far as that can be checked without a secret key."""
-        if name.endswith(".age"):
-            return content.startswith(_AGE_HEADER)
-        try:
-            for _ in _decompress(content):
-                pass
-        except (ValueError, zstandard.ZstdError):
-            return False
-        return True
-
     def newest_mark(self) -> tuple[int, Mark]:
         """Return the number and content of the archiver's newest progress record, or 0 and an empty `Mark`."""
         for tries_left in reversed(range(_MARK_READ_ATTEMPTS)):
-            if not (names := [name for name in self.store.names(MARKS) if numbers_in(name)]):
+            if not (names := self.names(MARKS)):
                 break
             try:
                 return numbers_in(names[-1])[0], self.read_json(names[-1], Mark)
@@ -302,20 +319,65 @@ class ArchiveFiles:
 
     def forgotten(self) -> tuple[ForgottenRange, ...]:
         """Return the time ranges that the archive must not keep."""
-        return tuple(filter(None, map(ForgottenRange.of_file, self.store.names(FORGOTTEN))))
+        return tuple(filter(None, map(ForgottenRange.of_file, self.names(FORGOTTEN))))
 
     def damaged(self, name: str, reason: str) -> ArchiveDamaged:
         """Return an ArchiveDamaged error that names a file and the reason."""
         return ArchiveDamaged(f"{self.store.place}/{name} is damaged: {reason}")
 
-    def _frames(self, name: str) -> Iterator[bytes]:
-        content = self.store.read(name)
+    def _frames(self, name: str, content: bytes) -> Iterator[bytes]:
         try:
-            yield from _decompress(self.keys.decrypt(content) if name.endswith(".age") else content)
+            yield from _decompress(self.keys.decrypt(content) if is_encrypted(name) else content)
         except (ValueError, zstandard.ZstdError) as error:
             raise self.damaged(name, str(error)) from None
         except WrongKey as error:
             raise (WrongKey(f"{self.store.place}/{name} {error}") if self.keys.secrets else error) from None
+
+    # -- verifying without a key
+
+    def is_intact(self, name: str, content: bytes) -> bool:
+        """Return whether a file's stored content is proven intact. An `unverifiable` file never is."""
+        try:
+            if is_encrypted(name):
+                self.store.read(checksum_name(name, content))
+            else:
+                for _ in _decompress(content):
+                    pass
+        except (FileMissing, ValueError, zstandard.ZstdError):
+            return False
+        return True
+
+    def unverifiable(self) -> set[str]:
+        """Return the names of the encrypted files that have no checksum, so that only a secret key can verify them."""
+        if not self.identity.encrypted:
+            return set()
+        names = self._encrypted_names() - set(map(checksummed_file, self.names(CHECKSUMS)))
+        # A file and its checksum may have been removed between the two listings.
+        return names and names & self._encrypted_names()
+
+    def add_checksums(self) -> int:
+        """Record the checksum of each `unverifiable` file that the secret keys prove intact. Return their number."""
+        count = 0
+        for name in sorted(self.unverifiable()):
+            with suppress(ArchiveDamaged, WrongKey):  # the file stays unverifiable
+                content = self.store.read(name)
+                for _ in self._frames(name, content):
+                    pass
+                count += self.store.create(checksum_name(name, content), b"")
+        return count
+
+    def remove_orphaned_checksums(self) -> None:
+        """Remove the checksums of files that are gone or were never written. No other process may be writing."""
+        if not self.identity.encrypted:
+            return
+        # The order matters: the file of a listed checksum is still being written, or is in the later listing.
+        checksums = set(self.names(CHECKSUMS)) - self._pending_checksums
+        existing = self._encrypted_names()
+        if orphans := sorted(name for name in checksums if checksummed_file(name) not in existing):
+            self.store.remove(orphans)
+
+    def _encrypted_names(self) -> set[str]:
+        return set(filter(is_encrypted, (*self.names(CODE), *self.names("groups/"))))
 
 
 def _decompress(content: bytes) -> Iterator[bytes]:

@@ -85,7 +85,7 @@ class GroupCatalog:
         cls, files: ArchiveFiles, group: GroupId, mark: GroupMark, damaged: Collection[str] = ()
     ) -> Self:
         """List a group's files. Raises StoreFailed."""
-        return cls(group, mark, files.store.names(folder(group)), damaged)
+        return cls(group, mark, files.names(folder(group)), damaged)
 
     @property
     def born_at(self) -> Micros:

@@ -46,9 +46,13 @@ class Keys:
 
     @property
     def fingerprint(self) -> str:
-        """A short hash of the set of public keys; empty if there are none."""
+        """A short hash of the set of public keys; empty if there are none.
+
+        Snapshots share files only if their fingerprints are equal. The hash differs from that of releases without
+        checksums, so that no snapshot builds on their files.
+        """
         names = sorted({str(recipient) for recipient in self._recipients})
-        return hashlib.sha256(" ".join(names).encode()).hexdigest()[:16] if names else ""
+        return hashlib.sha256(" ".join(("checksums", *names)).encode()).hexdigest()[:16] if names else ""
 
     def encrypt(self, content: bytes) -> bytes:
         """Encrypt bytes so that the secret key of any of the public keys can decrypt them."""

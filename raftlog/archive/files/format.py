@@ -8,6 +8,7 @@
     groups/<group>/gaps/<first>-<last>                      empty: no node had these entries any more
     groups/<group>/snapshots/<index>-<time>-<taken>.json.zst    `SnapshotInfo`, written after its parts
     groups/<group>/parts/<name>.zst                         a snapshot's manifest or part, named as on a node
+    checksums/<name of an encrypted file>.<checksum>        empty: the file was written with this xxh3-128
 
 Numbers have 20 decimal digits, and times are microseconds since 1970. `.zst` is Zstandard with checksums. A file of
 entries has one or more frames, each a `Batch` in MessagePack. Files of entries may overlap, which is harmless because
@@ -17,6 +18,10 @@ In an encrypted archive, code, entries and parts are age files, and end with `.z
 user data. They are all that an archiver needs to resume and to apply retention, since it has no secret key. A part
 that already exists for other keys is written again as `<name>.<fingerprint of the keys>`, and encrypted sources are in
 a folder named after that fingerprint. `SnapshotInfo` has the names in use.
+
+A checksum covers the stored bytes, so that an encrypted file can be verified without a key. The checksum is written
+before its file, and is part of a name, so neither a crash nor a second archiver leaves a file without its checksum.
+Releases before 0.5.0 neither write nor read checksums.
 
 The archive of a cluster that uses placement has format 2. The files are the same, and each shard is a group. The number
 keeps out earlier releases, which would take a shard for a whole state machine.
@@ -29,6 +34,7 @@ import re
 from typing import Final, NamedTuple, Self
 
 import msgspec
+import xxhash
 
 from raftlog.core.digests import Origin
 from raftlog.core.entry import CommandId, Entry
@@ -42,9 +48,19 @@ PLACED_FORMAT: Final = 2
 SPLIT_FORMAT: Final = 3
 IDENTITY: Final = "archive.json"
 MARKS, FORGOTTEN, CODE = "marks/", "forgotten/", "code/"
+CHECKSUMS: Final = "checksums/"
 FOREVER: Final[Micros] = 253_370_764_800_000_000
 """A time in the year 9999, which stands for an open end."""
 
+_FILE_NAME = re.compile(
+    r"""marks/\d{20}-\w+\.json\.zst
+    | forgotten/\d{20}-\d{20}[\w.-]*
+    | code/(\w+/)?\w+\.zst(\.age)?
+    | groups/\d+/(entries/[\d-]+|parts/\w[\w.-]*)\.zst(\.age)?
+    | groups/\d+/(gaps/[\d-]+|snapshots/[\d-]+\.json\.zst)
+    | checksums/(\w+/)+\w[\w.-]*\.age\.[0-9a-f]{32}""",
+    re.VERBOSE | re.ASCII,
+)
 _NUMBERS = re.compile(r"\d{20}(?:-\d{20})*(?=$|[.-])")
 
 
@@ -232,6 +248,26 @@ class ForgottenRange(NamedTuple):
 def folder(group: GroupId, kind: str = "") -> str:
     """Return the path of a group's folder or subfolder, such as `groups/2/entries/`."""
     return f"groups/{group}/{kind}{'/' if kind else ''}"
+
+
+def is_archive_file(name: str) -> bool:
+    """Return whether archivers write such a name into the folders of an archive."""
+    return _FILE_NAME.fullmatch(name) is not None
+
+
+def is_encrypted(name: str) -> bool:
+    """Return whether a name belongs to an encrypted file."""
+    return name.endswith(".age")
+
+
+def checksum_name(name: str, content: bytes) -> str:
+    """Return the name of the empty file that records the checksum of a file's stored bytes."""
+    return f"{CHECKSUMS}{name}.{xxhash.xxh3_128_hexdigest(content)}"
+
+
+def checksummed_file(checksum: str) -> str:
+    """Return the name of the file that a `checksum_name` describes."""
+    return checksum.removeprefix(CHECKSUMS).rpartition(".")[0]
 
 
 def numbered(*numbers: int) -> str:

@@ -14,6 +14,7 @@ from urllib.parse import unquote, urlsplit
 from raftlog.archive.errors import ArchiveError, FileMissing, StoreFailed
 from raftlog.storage.local_disk import sync_directory
 from raftlog.util.fsync import sync_file
+from raftlog.util.stray_files import is_stray
 
 _UNFINISHED = ".unfinished-"
 _ABANDONED_SECONDS = 3600
@@ -139,8 +140,8 @@ class DirectoryStore:
                     with suppress(OSError):
                         if child.stat().st_mtime < time.time() - _ABANDONED_SECONDS:
                             os.unlink(child)
-                elif child.name == "lost+found":
-                    pass
+                elif is_stray(child.name):
+                    pass  # a folder such as lost+found may not be readable
                 elif child.is_dir():
                     yield from self._walk(f"{folder}{child.name}/")
                 else:

@@ -67,7 +67,7 @@ class History:
         self.lineage = Lineage(self.mark.splits)
         serving = self.lineage.names.keys() - self.lineage.seals.keys()
         names: dict[GroupId, list[str]] = {group: [] for group in (*self.mark.groups, *serving)}
-        for name in files.store.names("groups/"):
+        for name in files.names("groups/"):
             if len(parts := name.split("/")) == 4 and parts[1].isdecimal():
                 names.setdefault(GroupId(int(parts[1])), []).append(name)
         self.missing_mark = ""

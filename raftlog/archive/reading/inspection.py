@@ -5,7 +5,6 @@ files, and names each file that is damaged or missing.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from functools import partial
 
 import msgspec
@@ -13,6 +12,7 @@ import msgspec
 from raftlog.archive.errors import ArchiveDamaged
 from raftlog.archive.files.encryption import WrongKey
 from raftlog.archive.files.format import EntriesFile, SnapshotFile, numbers_in
+from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.moments import time_text
 from raftlog.archive.reading.history import History, MachineHistory
 from raftlog.core.ids import META_GROUP
@@ -55,8 +55,11 @@ def contents_of(machine: MachineHistory) -> MachineContents:
     """Summarize the restorable moments and code versions of a state machine. Raises StoreFailed."""
     catalog, code = machine.catalog, list[CodeContents]()
     for snapshot in catalog.snapshots:
-        with suppress(ArchiveDamaged):
+        try:
             info = machine.info(snapshot)
+        except ArchiveDamaged as error:
+            machine.archive.warn_once(f"{error}; some of the listed moments may not be restorable")
+        else:
             version = CodeContents(
                 first=snapshot.last + 1,
                 spec=info.spec,
@@ -83,7 +86,10 @@ def contents_of(machine: MachineHistory) -> MachineContents:
 
 
 def find_problems(history: History, *, contents: bool = True) -> Iterator[str]:
-    """Yield a message for each damaged or missing file. Without `contents`, check only presence, which needs no key.
+    """Yield a message for each damaged or missing file.
+
+    Without `contents`, verify only the stored bytes. That needs no key, but says little of the files that
+    `ArchiveFiles.unverifiable` lists.
 
     Raises:
         StoreFailed, WrongKey: the files cannot be read, so their condition is unknown.
@@ -94,17 +100,19 @@ def find_problems(history: History, *, contents: bool = True) -> Iterator[str]:
         yield str(error)
     if history.missing_mark:
         yield history.missing_mark
+    verifier = None if contents else Verifier(history.files).refresh()
     for machine in history.machines.values():
-        yield from dict.fromkeys(_MachineCheck(machine, contents).problems())
+        yield from dict.fromkeys(_MachineCheck(machine, verifier).problems())
 
 
 class _MachineCheck:
     """Verifies the archived files of one state machine."""
 
-    def __init__(self, machine: MachineHistory, contents: bool) -> None:
+    def __init__(self, machine: MachineHistory, verifier: Verifier | None) -> None:
+        """With a `verifier`, check the stored bytes of the files instead of decoding them."""
         self._machine = machine
         self._files = machine.files
-        self._contents = contents
+        self._verifier = verifier
         self._read: set[str] = set()
         """The files that were read successfully. Several snapshots may share a part, which is read only once."""
 
@@ -118,11 +126,11 @@ class _MachineCheck:
             files.snapshot_name(catalog.group, snapshot): partial(self._snapshot, snapshot)
             for snapshot in catalog.snapshots
         }
-        for file in catalog.entries if self._contents else ():
+        for file in catalog.entries:
             checks[files.entries_name(catalog.group, file)] = partial(self._entries, file)
         for done, (name, check) in enumerate(checks.items()):
             machine.archive.on_progress(f"verifying {machine.name}", done, len(checks))
-            if (messages := list(self._catching(check))) and name in files.store.names(
+            if (messages := list(self._catching(check))) and name in files.names(
                 name.rpartition("/")[0] + "/"
             ):
                 yield from messages  # only if the file still exists: the archiver merges and removes files
@@ -144,10 +152,23 @@ class _MachineCheck:
             yield str(error)
 
     def _entries(self, file: EntriesFile) -> Iterator[str]:
+        name = self._files.entries_name(self._machine.group, file)
+        if self._verifier is not None:
+            yield from self._stored_bytes(self._verifier, name)
+            return
         for _ in self._files.batches(self._machine.group, file):
             pass
-        self._read.add(self._files.entries_name(self._machine.group, file))
-        yield from ()
+        self._read.add(name)
+
+    def _stored_bytes(self, verifier: Verifier, name: str) -> Iterator[str]:
+        if name in self._read or verifier.verify(name):
+            self._read.add(name)
+        elif name in verifier.damaged:
+            yield str(self._files.damaged(name, "its bytes are not those that were written"))
+        elif name in verifier.unverifiable:
+            self._read.add(name)
+        else:
+            yield f"{self._files.store.place}/{name} is missing"
 
     def _snapshot(self, file: SnapshotFile) -> Iterator[str]:
         files, group, info = self._files, self._machine.group, self._machine.info(file)
@@ -155,7 +176,9 @@ class _MachineCheck:
         names = [files.part_name(group, part) for part in info.parts]
         missing = [name for name in names if name not in self._machine.catalog.parts]
         yield from (f"{files.store.place}/{name} is missing" for name in missing)
-        if not self._contents:
+        if self._verifier is not None:
+            for name in files.files_of(group, info):
+                yield from self._stored_bytes(self._verifier, name)
             return
         if info.sources:
             yield from self._catching(

@@ -39,9 +39,9 @@ from raftlog.archive.files.format import (
     SnapshotInfo,
     highest_mark,
     mark_name,
-    numbers_in,
 )
 from raftlog.archive.files.lineage import Lineage
+from raftlog.archive.files.verifier import ADD_CHECKSUMS
 from raftlog.archive.moments import time_text
 from raftlog.archive.writing import retention
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
@@ -119,7 +119,7 @@ class ActiveArchiver:
         """The last retention plan that was carried out."""
 
         # The findings of reviews.
-        self._scrubber = Scrubber(context.files)
+        self._scrubber = Scrubber(context.verifier)
         self._file_count = 0
         self._since: Micros = 0
         """The time at which the archive first had all groups, or 0."""
@@ -164,6 +164,21 @@ class ActiveArchiver:
         """A message that names the state machines that are not archived now, by an order to forget. Empty if none."""
         names = [group.entries.name for group in self._groups.values()]
         return retention.describe_suspension(self._context.forgotten, names, self._wall())
+
+    @property
+    def warning(self) -> str:
+        """A message about damaged or unverifiable files, which hold back retention. Empty if there are none."""
+        verifier = self._context.verifier
+        if verifier.damaged:
+            return f"{len(verifier.damaged):,} of its files are damaged: `raftlog archive verify` names them"
+        return self._unverifiable_warning if verifier.unverifiable else ""
+
+    @property
+    def _unverifiable_warning(self) -> str:
+        return (
+            f"{len(self._context.verifier.unverifiable):,} encrypted files have no checksum, so they are not "
+            f"verified, and retention keeps older files: run {ADD_CHECKSUMS}"
+        )
 
     @property
     def has_due_snapshot(self) -> bool:
@@ -344,7 +359,7 @@ class ActiveArchiver:
             awaited_number = self._highest_number
             await asyncio.sleep(MARK_SECONDS + _RETRY_SECONDS)
         self._record_witnesses()
-        context.damaged, self._scrubber.last = set(self.mark.damaged), self.mark.scrubbed
+        context.verifier.damaged, self._scrubber.last = set(self.mark.damaged), self.mark.scrubbed
         # The nodes remember an archive whose marks are lost.
         self._highest_number = max([self._highest_number, reported_number, *context.witnesses.values()])
         self._since = min(
@@ -385,10 +400,10 @@ class ActiveArchiver:
             self._highest_number, self.mark = await offload(files.newest_mark)
         except ArchiveDamaged as error:
             self._context.on_event(str(error))
-            self._highest_number = highest_mark(await offload(files.store.names, MARKS))
+            self._highest_number = highest_mark(await offload(files.names, MARKS))
         self._context.lineage = Lineage((*self.mark.splits, *self._context.lineage.splits))
         if not self.mark.groups:
-            folders = {name.split("/")[1] for name in await offload(files.store.names, "groups/")}
+            folders = {name.split("/")[1] for name in await offload(files.names, "groups/")}
             self._groups_with_files = {GroupId(int(folder)) for folder in folders if folder.isdecimal()}
         self._inactive = {group: replace(mark, left_out=False) for group, mark in self.mark.groups.items()}
 
@@ -427,7 +442,7 @@ class ActiveArchiver:
                 since=self._since,
                 identity=identity,
                 scrubbed=self._scrubber.last,
-                damaged=tuple(sorted(context.damaged)),
+                damaged=tuple(sorted(context.verifier.damaged)),
                 splits=context.lineage.splits,
             )
             # Record the highest group id only once every group up to it is in the mark.
@@ -441,11 +456,9 @@ class ActiveArchiver:
                 name = mark_name(self._highest_number, f"{self._id:016x}")
                 await offload(files.write_json, name, mark)
                 self.mark, self.mark_number = mark, self._highest_number
-                names = await offload(files.store.names, MARKS)
+                names = await offload(files.names, MARKS)
                 self._highest_number = highest_mark([name, *names])
-                await offload(
-                    files.store.remove, [stored for stored in names if numbers_in(stored) and stored < name]
-                )
+                await offload(files.store.remove, [stored for stored in names if stored < name])
             if not has_identity:
                 # Only now: the mark fails in a directory that is gone, whereas the identity file would create it.
                 for forgotten in context.forgotten:
@@ -527,6 +540,8 @@ class ActiveArchiver:
             with suppress(StoreFailed):
                 await self.write_mark()
         catalogs = [await load(group) for group in sorted(marks)]
+        if context.files.identity.encrypted:
+            await self._review_checksums()
         # Record the plan in a mark before removing anything, so that readers can tell retention from damage.
         if (plan := self._plan_retention(catalogs)) is not None:
             self._retention_plan = plan
@@ -536,7 +551,12 @@ class ActiveArchiver:
             if plan is not None:
                 context.on_removed(
                     await context.offload(
-                        retention.apply_retention, context.files, catalog, plan, context.infos
+                        retention.apply_retention,
+                        context.files,
+                        catalog,
+                        plan,
+                        context.infos,
+                        context.verifier,
                     )
                 )
             context.on_removed(
@@ -556,18 +576,27 @@ class ActiveArchiver:
             await self._check(catalogs, followed, begun)
         self._reviewed_inputs, self._reviewed_at = inputs, now()
 
+    async def _review_checksums(self) -> None:
+        """Find the files without a checksum, and remove the checksums without a file."""
+        context, was_reported = self._context, bool(self._context.verifier.unverifiable)
+        await context.offload(context.verifier.refresh)
+        if context.verifier.unverifiable and not was_reported:
+            context.on_event(self._unverifiable_warning)
+        if context.is_alone:
+            await context.offload(context.files.remove_orphaned_checksums)
+
     async def _check(
         self, groups: list[GroupCatalog], followed: dict[GroupId, _GroupArchivers], begun: float
     ) -> None:
         """Find the gaps, make a snapshot due where the latest moment is lost, or else confirm the archive."""
         context, files, gaps = self._context, self._context.files, dict[GroupId, list[ArchiveGap]]()
-        code = await context.offload(files.store.names, CODE)
+        code = await context.offload(files.names, CODE)
         await self._scrub(sorted([*code, *(name for catalog in groups for name in names_of(files, catalog))]))
         promised, lost = replace(self._mark_with_plan, since=self._since), list[str]()
 
         async def inspect(catalog: GroupCatalog) -> GroupCatalog:
             usable: GroupCatalog = await context.offload(
-                usable_files, files, catalog, code, set(context.damaged), context.infos
+                usable_files, files, catalog, code, set(context.verifier.damaged), context.infos
             )
             gaps[catalog.group] = find_gaps(
                 usable, promised, context.forgotten, context.options.snapshot_every
@@ -583,7 +612,13 @@ class ActiveArchiver:
                 usable = await inspect(catalog)
             # Without a base snapshot the latest moment is lost. With one, note since when the group is restorable.
             if (group := followed.get(catalog.group)) is not None:
-                group.snapshots.review(catalog, usable)
+                # An unverifiable file is no gap, but the latest moment must not depend on such a file.
+                proven = usable
+                if context.verifier.unverifiable:
+                    proven = await context.offload(
+                        usable_files, files, catalog, code, context.verifier.suspects, context.infos
+                    )
+                group.snapshots.review(catalog, proven)
                 if not self._has_base_snapshot(group):
                     if self._mark_of(group).snapshot or (self._since and not catalog.mark.since):
                         lost.append(catalog.mark.name)
@@ -610,14 +645,9 @@ class ActiveArchiver:
         """Verify the content of the next few files, and update the set of damaged files."""
         context, existing = self._context, set(names)
         self._file_count = len(names)
-        context.damaged &= existing
+        context.verifier.damaged &= existing
         context.infos = {name: info for name, info in context.infos.items() if name in existing}
-        for name, is_intact in (await context.offload(self._scrubber.scrub, names)).items():
-            if is_intact:
-                context.damaged.discard(name)
-            elif name not in context.damaged:
-                context.damaged.add(name)
-                context.on_event(f"{context.files.store.place}/{name} is damaged")
+        await context.offload(self._scrubber.scrub, names)
 
     @property
     def _mark_with_plan(self) -> Mark:

@@ -192,7 +192,7 @@ class _Archiver:
         if not reported:
             return
         with suppress(StoreFailed, ArchiveDamaged):  # the active archiver reports and repairs these
-            names = await context.offload(files.store.names, MARKS)
+            names = await context.offload(files.names, MARKS)
             if not 0 < highest_mark(names) < reported:
                 return
             known = known_archives(await cluster_statuses(context.nodes, context.members))
@@ -268,7 +268,8 @@ class _Archiver:
             runs=active is not None and not context.options.once,
             single_run=context.options.once and not self._is_finished,
             cannot_write=now() < self._yields_until or context.options.once,
-            trouble=self._first_error or ("" if active is None else active.damage or active.suspension),
+            trouble=self._first_error
+            or ("" if active is None else active.damage or active.suspension or active.warning),
             knows_placement=True,
             knows_splits=True,
             health=None if active is None else active.health,

@@ -20,6 +20,7 @@ from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import ForgottenRange, SnapshotInfo
 from raftlog.archive.files.lineage import Lineage
+from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.writing.retention import KeepRule, Removal
 from raftlog.core.ids import GroupId, Micros
 
@@ -82,8 +83,8 @@ class ArchiverContext:
     """The time ranges that an operator has ordered to be erased from the archive."""
     infos: dict[str, SnapshotInfo] = field(default_factory=dict)
     """A cache of the snapshots' descriptions, by file name."""
-    damaged: set[str] = field(default_factory=set)
-    """The names of the files that were found to be corrupt. Saved in each mark."""
+    verifier: Verifier = field(init=False)
+    """Knows the damaged files, which each mark saves."""
     responses: list[ArchiveResponse] = field(default_factory=list)
     """The nodes' responses to the last report."""
     witnesses: dict[int, int] = field(default_factory=dict)
@@ -106,6 +107,9 @@ class ArchiverContext:
     """Whether no other archiver is writing to the archive."""
     errors: dict[str, Exception] = field(default_factory=dict)
     """The current error of each failing activity, by the activity's description."""
+
+    def __post_init__(self) -> None:
+        self.verifier = Verifier(self.files, self.on_event)
 
     @property
     def has_store_error(self) -> bool:

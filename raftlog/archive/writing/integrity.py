@@ -2,7 +2,7 @@
 
 `Scrubber`, `usable_files` and `find_gaps` find damaged files and the moments that cannot be restored. They need no
 secret key. The functions that take `ArchiveFiles` block, and raise StoreFailed. Each check finds all missing files,
-but finds damaged content only in the few files that it reads, and in an encrypted file only in the header.
+but finds damaged content only in the few files that it reads.
 
 `check_entry` and `check_witnesses` detect a clone or a rolled-back copy of the cluster, which has the same cluster
 id. The cluster's entry at the archive's last index must be the archived entry. If the nodes have compacted that
@@ -12,14 +12,14 @@ that came after the copy was made.
 
 from bisect import bisect_right
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from contextlib import suppress
 
 from raftlog.admin import Refused
 from raftlog.admin.values import ArchiveGap, LogResponse
-from raftlog.archive.errors import ArchiveDamaged, FileMissing
+from raftlog.archive.errors import ArchiveDamaged
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.catalog import GroupCatalog
 from raftlog.archive.files.format import ForgottenRange, GroupMark, Mark, SnapshotInfo
+from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.writing.context import ArchiverContext, HistoryRewritten
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
@@ -36,8 +36,8 @@ _MERGED_SPAN: Micros = 600_000_000
 class Scrubber:
     """Reads a few files in each check, round robin, to find those whose content has been damaged."""
 
-    def __init__(self, files: ArchiveFiles) -> None:
-        self._files = files
+    def __init__(self, verifier: Verifier) -> None:
+        self._verifier = verifier
         self._budget = 0
         self.last = ""
         """The file that was read last."""
@@ -50,10 +50,9 @@ class Scrubber:
             if self._budget <= 0:
                 break
             self.last = name
-            with suppress(FileMissing):  # merged or pruned since the listing
-                content = self._files.store.read(name)
-                self._budget -= len(content)
-                results[name] = self._files.is_intact(name, content)
+            before = self._verifier.bytes_read
+            results[name] = self._verifier.verify(name)
+            self._budget -= self._verifier.bytes_read - before
         return results
 
 
@@ -84,8 +83,7 @@ def usable_files(
         except ArchiveDamaged:
             usable.discard(name)
             continue
-        needed = [files.part_name(catalog.group, part) for part in info.parts]
-        if not usable.issuperset([*needed, files.code_name(info.sources)] if info.sources else needed):
+        if not usable.issuperset(files.files_of(catalog.group, info)):
             usable.discard(name)
     return GroupCatalog(catalog.group, catalog.mark, sorted(usable))
 

@@ -4,7 +4,7 @@
 moments do not need. `forget` removes a time range on request. `dry_run_of` previews either.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import NamedTuple, Self
@@ -23,6 +23,7 @@ from raftlog.archive.files.format import (
     SnapshotInfo,
 )
 from raftlog.archive.files.store import Store, total_size
+from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.moments import parse_micros, time_text
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.split import public_name
@@ -163,21 +164,29 @@ def apply_retention(
     catalog: GroupCatalog,
     plan: RetentionPlan,
     infos: dict[str, SnapshotInfo] | None = None,
+    verifier: Verifier | None = None,
 ) -> Removal:
     """Remove what no kept moment needs. The newest moment of a state machine that the cluster has stays in any case.
 
-    `infos` caches the snapshots' descriptions between calls.
+    A file displaces its older alternatives only once `verifier` has read it and found it intact. `infos` caches the
+    snapshots' descriptions between calls.
     """
     infos = {} if infos is None else infos
+    verifier = verifier or Verifier(files).refresh()
     needed = _needed_files(catalog, plan)
     # A restore skips a broken snapshot for an earlier one, so a broken snapshot must not displace that one.
-    if broken := [
+    broken = [
         snapshot for snapshot in catalog.snapshots if not _has_all_parts(files, catalog, snapshot, infos)
-    ]:
-        needed |= _needed_files(_without(files, catalog, broken, ()), plan)
-    snapshots = [snapshot for snapshot in catalog.snapshots if snapshot not in needed]
-    entries = {file for file in catalog.all_entries if file.last_time < plan.until and file not in needed}
-    return _remove(files, catalog, catalog.mark.name, snapshots, entries)
+    ]
+    reliable = _without(files, catalog, broken, ())
+    while True:
+        needed |= _needed_files(reliable, plan)
+        snapshots = [snapshot for snapshot in catalog.snapshots if snapshot not in needed]
+        entries = {file for file in catalog.all_entries if file.last_time < plan.until and file not in needed}
+        failed = _unproven_successors(files, reliable, snapshots, entries, infos, verifier)
+        if not any(failed):
+            return _remove(files, catalog, catalog.mark.name, snapshots, entries)
+        reliable = _without(files, reliable, *failed)
 
 
 def forget(
@@ -265,8 +274,9 @@ def preview_retention(files: ArchiveFiles, rules: Collection[KeepRule], now: Mic
     ]
     if rules and groups:
         plan, infos = plan_retention(rules, now, mark, groups), dict[str, SnapshotInfo]()
+        verifier = Verifier(files).refresh()
         for catalog in groups:
-            removal += apply_retention(files, catalog, plan, infos)
+            removal += apply_retention(files, catalog, plan, infos, verifier)
             removal += remove_orphaned_parts(
                 files, GroupCatalog.load(files, catalog.group, catalog.mark), infos
             )
@@ -335,6 +345,37 @@ def _needed_files(catalog: GroupCatalog, plan: RetentionPlan) -> set[SnapshotFil
         # The first state of a new group is still to come, and these entries follow it.
         needed.update(catalog.entries)
     return needed
+
+
+def _unproven_successors(
+    files: ArchiveFiles,
+    catalog: GroupCatalog,
+    snapshots: Collection[SnapshotFile],
+    entries: Collection[EntriesFile],
+    infos: Mapping[str, SnapshotInfo],
+    verifier: Verifier,
+) -> tuple[list[SnapshotFile], list[EntriesFile]]:
+    """Verify the files that take the place of these expired snapshots and entries, and return those that fail."""
+    group = catalog.group
+
+    def needs(snapshot: SnapshotFile) -> set[str]:
+        name = files.snapshot_name(group, snapshot)
+        return {name, *files.files_of(group, infos[name])}
+
+    # A file that all expired snapshots need too has no alternative among them. That spares reading most of a topic.
+    expired = [needs(snapshot) for snapshot in catalog.snapshots if snapshot in snapshots]
+    common = set.intersection(*expired) if expired else set()
+    kept = [snapshot for snapshot in catalog.snapshots if snapshot not in snapshots]
+    ends = {snapshot.last for snapshot in snapshots} | {file.last for file in entries}
+    positions = {bisect_left(kept, end, key=lambda snapshot: snapshot.last) for end in ends}
+    successors = [snapshot for position, snapshot in enumerate(kept) if position in positions]
+    merged = {
+        larger for file in entries if (larger := catalog.file_with(file.last)) and larger not in entries
+    }
+    return (
+        [snapshot for snapshot in successors if not verifier.verify_all(needs(snapshot) - common)],
+        [file for file in sorted(merged) if not verifier.verify_all([files.entries_name(group, file)])],
+    )
 
 
 def _parts_of(

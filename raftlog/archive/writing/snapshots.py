@@ -20,6 +20,8 @@ from raftlog.storage.snapshots.manifest import encode_manifest
 
 REPLAY_BYTES = 64 << 20
 """A snapshot is due after this many bytes of entries, or after the last snapshot's size if that is greater."""
+_REVERIFIED_BYTES = 256 << 20
+"""How much of the shared parts that this process has already verified is read again for each snapshot."""
 _STALL_SECONDS = 30.0
 _FIRST_SNAPSHOT_SECONDS = 20.0
 """How long to wait for a failing node that may have a child's first snapshot. Below `ONCE_SECONDS`."""
@@ -32,7 +34,8 @@ class SnapshotArchiver:
     A snapshot is due at the start, after a gap, when the class or the encryption keys change, after
     `snapshot_every`, and after `REPLAY_BYTES` of entries.
 
-    Invariant: a snapshot's `SnapshotInfo` is written only after all its parts.
+    Invariant: a snapshot's `SnapshotInfo` is written only after all its parts, each of which this process has
+    read back or verified.
     """
 
     def __init__(self, context: ArchiverContext, entries: EntryArchiver) -> None:
@@ -47,6 +50,8 @@ class SnapshotArchiver:
         self._failures = 0
         self._has_copied = False
         self._first_snapshot_deadline = 0.0
+        self._verified: dict[str, None] = {}
+        """The parts that this process has found intact, least recently read first."""
 
     @property
     def has_base_snapshot(self) -> bool:
@@ -222,16 +227,34 @@ class SnapshotArchiver:
     async def _copy_parts(self, address: str, manifest: Manifest) -> tuple[str, ...]:
         """Write a snapshot's missing parts and its manifest, and return the stored names of the manifest and parts."""
         context, files, group = self._context, self._context.files, self._group
-        existing = set(await context.offload(files.store.names, folder(group, "parts")))
+        existing = set(await context.offload(files.names, folder(group, "parts")))
         stored = self._stored_names((manifest.name, *manifest.part_names), existing)
         names = [files.part_name(group, part) for part in stored]
-        intact = existing - context.damaged
+        intact = await context.offload(self._reusable_parts, existing.intersection(names[1:]))
         wanted = [number for number, name in enumerate(names) if number and name not in intact]
         async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
             for number in wanted:
                 await self._write(names[number], await anext(parts))
+                self._verified[names[number]] = None
         await self._write(names[0], encode_manifest(manifest))
         return stored
+
+    def _reusable_parts(self, names: set[str]) -> set[str]:
+        """Return those of these archived parts that are proven intact. Blocks.
+
+        Topics may share terabytes between snapshots, so parts that were intact before are read again in rotation.
+        That also lets a retry succeed if the node has dropped its snapshot during a long first pass.
+        """
+        verifier = self._context.verifier
+        names = names - verifier.suspects
+        self._verified = {name: None for name in self._verified if name in names}
+        limit = verifier.bytes_read + _REVERIFIED_BYTES
+        for name in [*self._verified, *sorted(names.difference(self._verified))]:
+            if name not in self._verified or verifier.bytes_read < limit:
+                self._verified.pop(name, None)
+                if verifier.verify(name):
+                    self._verified[name] = None
+        return set(self._verified)
 
     def _stored_names(self, parts: Iterable[str], existing: Collection[str]) -> tuple[str, ...]:
         """Choose the parts' names in the archive, so that no file is shared that may be encrypted for other keys."""
@@ -250,7 +273,7 @@ class SnapshotArchiver:
 
     async def _write(self, name: str, content: bytes) -> None:
         await self._context.offload(lambda: self._context.files.write(name, compress(content)))
-        self._context.damaged.discard(name)
+        self._context.verifier.record_intact(name)
 
     def _info(
         self, running: RunningClass, response: LogResponse, parts: tuple[str, ...], size: int
@@ -284,7 +307,7 @@ class SnapshotArchiver:
                 info = await offload(files.read_json, name, SnapshotInfo)
             except ArchiveDamaged as error:
                 raise StoreFailed(str(error)) from error
-        existing = set(await offload(files.store.names, folder(self._group, "parts")))
+        existing = set(await offload(files.names, folder(self._group, "parts")))
         if any(files.part_name(self._group, part) not in existing for part in info.parts):
             await offload(files.store.remove, [name])
             raise StoreFailed(f"parts of {name} were removed while it was written")

@@ -15,8 +15,9 @@ from raftlog.admin.status import cluster_problem, cluster_statuses, known_archiv
 from raftlog.admin.values import ArchiveReport
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.encryption import Keys, new_key
-from raftlog.archive.files.format import FOREVER, MARKS, ForgottenRange, Mark
+from raftlog.archive.files.format import FOREVER, MARKS, ForgottenRange, Mark, is_archive_file
 from raftlog.archive.files.store import Store, open_store
+from raftlog.archive.files.verifier import ADD_CHECKSUMS
 from raftlog.archive.moments import LATEST, Moment, moment_of
 from raftlog.archive.reading.inspection import MachineContents, contents_of, find_problems
 from raftlog.archive.writing.archiver import run_archiver
@@ -193,7 +194,7 @@ def follow_command(
 
 
 def _preview(store: Store, rules: tuple[KeepRule, ...]) -> Removal:
-    if not store.names(MARKS):  # a new place
+    if not any(map(is_archive_file, store.names(MARKS))):  # a new place
         return Removal()
     return preview_retention(ArchiveFiles.open(store, Keys()), rules, SystemClock().wall())
 
@@ -263,30 +264,43 @@ def _machine_lines(machine: MachineContents) -> list[str]:
 @command.command("verify")
 @_place_argument
 @key_option
+@click.option(
+    "--add-checksums",
+    is_flag=True,
+    help="Record checksums for intact encrypted files that have none. Needs --key.",
+)
 @json_option
 @click.pass_obj
-def verify_command(invocation: Invocation, place: str, key: Path | None) -> None:
+def verify_command(invocation: Invocation, place: str, key: Path | None, add_checksums: bool = False) -> None:
     """Read the whole archive at PLACE and list every damaged or missing file.
 
-    For an encrypted archive without --key, this only checks that all files exist. Exit code 0: the archive is
-    sound; 5: it is damaged.
+    Without --key, encrypted files are compared with their checksums. Exit code 0: the archive is sound; 5: it is
+    damaged; 1: files have no checksum, so only --key can verify them.
 
     A damaged snapshot loses no moment if an earlier snapshot leads to the same entries. A damaged file of entries
     loses the moments up to the next snapshot. A missing marks/ folder counts as damage, because it records where
     the archive ends. Missing files from the last five seconds cannot be detected.
     """
+    if add_checksums and key is None:
+        raise click.UsageError("--add-checksums needs --key, to prove that the files are intact")
     with open_archive(place, key=key) as (archive, _):
-        is_read = key is not None or not archive.history.files.identity.encrypted
+        files = archive.history.files
+        is_read = key is not None or not files.identity.encrypted
         problems = list(find_problems(archive.history, contents=is_read))
-    sound = "sound" if is_read else "all files are there; with --key they are read too"
-    failed = (
-        CommandFailed(f"the archive is damaged, in {len(problems):,} places", Exit.DAMAGED)
-        if problems
-        else None
-    )
-    invocation.report(
-        {"sound": not problems, "read": is_read, "problems": problems}, *problems or [sound], failed=failed
-    )
+        lines = [*problems, f"added {files.add_checksums():,} checksums"] if add_checksums else [*problems]
+        unverified = [] if is_read and not add_checksums else sorted(files.unverifiable())
+    lines += [f"{files.store.place}/{name} is not verified: it has no checksum" for name in unverified]
+    failed = None
+    if problems:
+        failed = CommandFailed(f"the archive is damaged, in {len(problems):,} places", Exit.DAMAGED)
+    elif unverified:
+        failed = CommandFailed(
+            f"{len(unverified):,} files need their secret key to be verified: run {ADD_CHECKSUMS} once"
+        )
+    else:
+        lines.append("sound" if is_read else "all files are there, and match their checksums")
+    value = {"sound": failed is None, "read": is_read, "problems": problems}
+    invocation.report(value | ({"unverified": unverified} if unverified else {}), *lines, failed=failed)
 
 
 @command.command("forget")

@@ -308,6 +308,13 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _gauge("archive_unconfirmed_seconds", text, labels, ages)
     text = "Ranges of moments that an archive's retention rules keep, but that cannot be restored."
     yield _gauge("archive_gaps", text, labels, {key: len(archive.gaps) for key, archive in archives.items()})
+    text = "1 if an archiver reports a failing activity, or damaged or unverifiable files."
+    yield _gauge(
+        "archive_trouble",
+        text,
+        labels,
+        {key: int(bool(archive.trouble)) for key, archive in archives.items()},
+    )
     # Metrics of each Raft group, and of the node's calls and queues.
     groups = () if server.node is None else server.node.groups
     for name, text, of_group in _GROUP_GAUGES:

@@ -113,9 +113,7 @@ class FaultyStore:
                 self.files.clear()
                 return "all files"
             case "damage":
-                # Without a secret key, an archiver can check only the header of an encrypted file.
-                length = 5 if name.endswith(".age") else -5
-                self._damaged[name] = self.files[name] = self.files[name][:length]
+                self._damaged[name] = self.files[name] = self.files[name][:-5]
             case _:
                 self.files.pop(name, None)
         # The names of parts contain checksums of scratch files, which are not part of the trace.

@@ -11,6 +11,7 @@ from raftlog.admin.values import ArchiveStatus
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.encryption import Keys
 from raftlog.archive.files.format import ForgottenRange
+from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.moments import Moment
 from raftlog.archive.writing import integrity
 from raftlog.archive.writing.retention import KeepRule
@@ -183,7 +184,7 @@ def test_large_files_are_scrubbed_less_often() -> None:
     names = ["a", "b", "c"]
     for name in names:
         files.store.create(name, bytes(2 * integrity.SCRUB_BYTES))
-    scrubber = integrity.Scrubber(files)
+    scrubber = integrity.Scrubber(Verifier(files))
     assert [list(scrubber.scrub(names)) for _ in range(7)] == [["a"], [], ["b"], [], ["c"], [], ["a"]]
 
 
