@@ -62,6 +62,7 @@ async def take_snapshot(
     group: GroupId,
     *,
     linearizable: bool = False,
+    covers: Index = 0,
     stall_timeout: float,
     on_progress: Callable[[SnapshotProgress], None] = lambda reply: None,
 ) -> TakenSnapshot:
@@ -72,6 +73,7 @@ async def take_snapshot(
         address: the node's address.
         group: the group to take a snapshot of.
         linearizable: include every write that any node acknowledged before this call.
+        covers: if not 0, accept any snapshot or export that includes this index.
         stall_timeout: seconds without progress before giving up; at least an hour once the snapshot has begun.
         on_progress: called with each response.
 
@@ -80,7 +82,7 @@ async def take_snapshot(
         Unreachable, Refused: the node did not respond, or rejected the request.
     """
     loop = asyncio.get_running_loop()
-    reply = previous = await operator.snapshot(address, group, linearizable=linearizable)
+    reply = previous = await operator.snapshot(address, group, covers=covers, linearizable=linearizable)
     progress_at = loop.time()
     while True:
         on_progress(reply)

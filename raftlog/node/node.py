@@ -736,9 +736,12 @@ class Node:
 
     def snapshot_soon(self, group: GroupId, covers: Index) -> SnapshotAttempts:
         """Request a snapshot that includes the index `covers`, unless one exists, and return the progress."""
-        schedule, newest = self._replicas[group].snapshot_schedule, self.newest_snapshot(group)
+        schedule, newest = self._replicas[group].snapshot_schedule, self.snapshot_to_copy(group)
         if (newest is None or newest.meta.last.index < covers) and not schedule.progress.writing:
-            schedule.request()
+            if self._replicas[group].replay.has_fault:
+                schedule.request_export()
+            else:
+                schedule.request()
             self.scheduler.schedule_full(group)
         return schedule.progress
 
@@ -1009,6 +1012,13 @@ class Node:
         replica = self._replicas.get(group)
         trusted = replica is not None and not replica.raft.state.fence.reason
         return self.wal.snapshots.newest(group) if trusted else None
+
+    def snapshot_to_copy(self, group: GroupId) -> Manifest | None:
+        """Return the snapshot for backups and archives: `newest_snapshot`, or an export while that cannot advance."""
+        exports = self.wal.snapshots.exports(group)
+        if exports and not self.is_fenced_or_gone(group) and self._replicas[group].replay.has_fault:
+            return exports[-1]
+        return self.newest_snapshot(group)
 
     # -- services for components (see NodeContext)
 

@@ -691,11 +691,16 @@ class Replica:
             self.snapshot_schedule.capture_checkpoint(now)
 
     def _take_snapshot(self, now: Micros) -> None:
-        trusted = self._is_trusted and not self.replay.has_fault
-        if trusted and self.snapshot_schedule.due(now) and self.apply_queue.can_capture:
-            work = self.snapshot_schedule.begin_snapshot(self.applier, now, self.replay.last_state)
-            if work is not None:
-                self.context.start_background(work)
+        schedule, work = self.snapshot_schedule, None
+        if not self._is_trusted:
+            return
+        if self.replay.has_fault:
+            if self.apply_queue.can_capture:
+                work = schedule.begin_export(now, self.replay.last_state)
+        elif schedule.due(now) and self.apply_queue.can_capture:
+            work = schedule.begin_snapshot(self.applier, now, self.replay.last_state)
+        if work is not None:
+            self.context.start_background(work)
 
     # -- status
 

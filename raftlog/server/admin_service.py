@@ -66,7 +66,7 @@ from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
 from raftlog.server.upgrade_check import STARTUP_CHECKS
 from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.peer.bulk import MAX_PIECE, PieceWanted, SnapshotRequest
+from raftlog.transport.peer.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
 from raftlog.util.event_loop import future_of_callback
 
 MAX_CHANGES = 64
@@ -345,17 +345,20 @@ class OperatorService:
 
         If `covers` is 0, the snapshot includes everything applied on this node or, if `linearizable`, everything
         that any node had acknowledged before the call.
+
+        Callers that copy the snapshot pass either argument, and get an export from a replica that must keep its log.
         """
         node = self._node(group)
         if linearizable and not covers:
             await _catch_up(node, group)
+        accepts_export = linearizable or bool(covers)
         covers = covers or max(node.applied(group), 1)
         if covers > max(node.status(group).last, 1):  # what is in the log is applied soon, as after a start
             reason = f"group {group} is applied up to {node.applied(group)} here, not yet to {covers}"
             raise CallRefused(Code.FAILED_PRECONDITION, reason)
-        _check_replay(node, group)
+        _check_replay(node, group, accepts_export=accepts_export)
         progress = node.snapshot_soon(group, covers)
-        newest = node.newest_snapshot(group)
+        newest = node.snapshot_to_copy(group)
         if progress.writing:
             _check_disk(node, group)
         return SnapshotProgress(
@@ -407,14 +410,14 @@ class OperatorService:
 
     async def read_snapshot(self, group: GroupId, request: SnapshotRequest) -> bytes:
         """Return the manifest of the group's newest snapshot, or a byte range of one of a snapshot's files."""
-        self._node(group)
+        node = self._node(group)
         if isinstance(request, PieceWanted) and not (request.part >= 1 and 1 <= request.length <= MAX_PIECE):
             raise CallRefused(
                 Code.INVALID_ARGUMENT,
                 f"{request.length} bytes of part {request.part}: parts count from 1, a piece has {MAX_PIECE} bytes at "
                 "most",
             )
-        content = await self._read_piece(request)
+        content = await _read_export(node, group, request) or await self._read_piece(request)
         if content is None:
             raise CallRefused(Code.NOT_FOUND, "that snapshot is not here, or no longer")
         return content
@@ -493,9 +496,27 @@ def _check_member(member: Member) -> None:
             )
 
 
-def _check_replay(node: Node, group: GroupId) -> None:
+async def _read_export(node: Node, group: GroupId, request: SnapshotRequest) -> bytes | None:
+    """Return the requested manifest or piece if it belongs to an export. Peers must never get an export."""
+    snapshots = node.wal.snapshots
+    for export in snapshots.exports(group):
+        if isinstance(request, ManifestWanted) and export == node.snapshot_to_copy(group):
+            snapshots.record_sent(export, node.clock.monotonic())
+            return encode_manifest(export)
+        if (
+            isinstance(request, PieceWanted)
+            and request.snapshot == export.id.value
+            and request.part <= len(export.parts)
+            and not node.is_fenced_or_gone(group)
+        ):
+            snapshots.record_sent(export, node.clock.monotonic())
+            return await snapshots.piece(export, request.part, request.offset, request.length)
+    return None
+
+
+def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -> None:
     """Raise `CallRefused` if a difference in its replay keeps a replica from taking snapshots."""
-    if (replay := node.replica(group).replay).has_fault:
+    if (replay := node.replica(group).replay).has_fault and not accepts_export:
         raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {replay.warning}")
     if replay.mismatch is not None:
         raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")

@@ -40,6 +40,7 @@ from raftlog.admin.snapshots import (
 from raftlog.admin.status import NodeStatuses, StatusSource, cluster_statuses
 from raftlog.core.group_list import NO_GROUPS, GroupList, shard_name
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Index
+from raftlog.node.results import OLD_FAULT_TEXT
 from raftlog.storage.snapshots import Manifest
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
@@ -423,6 +424,8 @@ class _GroupCopy:
             self._broken_transfers += 1
             raise
         self._checkpoints.wanted.pop(self._group, None)
+        if self._group == META_GROUP and (warning := _old_fault(status)):
+            self._on_note(f"keep your earlier backups, because this state is unconfirmed: {warning}")
         return BackedUpGroup(
             group=self._group,
             last=manifest.meta.last,
@@ -446,6 +449,7 @@ class _GroupCopy:
                 address,
                 self._group,
                 linearizable=linearizable,
+                covers=replica.applied if _old_fault(status) and not linearizable else 0,
                 stall_timeout=self._options.stall_timeout,
                 on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
             )
@@ -489,3 +493,8 @@ class _GroupCopy:
         self._on_progress(
             BackupProgress(node=node, group=self._group, fetching=fetching, done=done, total=total)
         )
+
+
+def _old_fault(status: StatusReply) -> str:
+    """Return a node's warning about a fault in an earlier release's log, or an empty string."""
+    return next((warning for warning in status.impairments if OLD_FAULT_TEXT in warning), "")

@@ -30,7 +30,7 @@ from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader
 from raftlog.machine.seal import SEAL, SealAction, decode_seal_change
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot
-from raftlog.node.results import REPLAY_DIFFERS_TEXT
+from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import expected_of
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.clock import Clock
@@ -365,6 +365,13 @@ def _replay(
         if offline.needs_replay:
             first, records = applier.applied.index + 1, offline.records
             expected = None if records is None else expected_of(applier, records, first - 1)
+            if records is not None and expected is not None and records.header.fault:
+                on_warning(f"the backup's state is unconfirmed: {records.header.fault}, and {OLD_FAULT_TEXT}")
+            elif expected is None:
+                on_warning(
+                    f"the replay of group {offline.group} is not checked, because the node has no records of "
+                    "this class's results. Salvage with the node's class, Python, libraries and environment"
+                )
             for stretch in offline.log.stretches(first, offline.last.index):
                 for entry in read_entries(directory, offline.group, stretch):
                     if keeps_keys and applier.seal is not None and _releases_state(entry):

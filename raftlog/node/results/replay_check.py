@@ -17,7 +17,7 @@ from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.context import GroupContext
-from raftlog.node.results import REPLAY_DIFFERS_TEXT
+from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
     ExpectedResults,
     Mismatch,
@@ -44,7 +44,8 @@ class ReplayCheck:
     difference. It still votes and stores entries.
 
     An earlier release has left no records. A fault in the replay of its entries may be original or new, so the
-    replica serves, but takes no snapshot until an operator accepts the fault.
+    replica serves, but takes no snapshot until an operator accepts the fault: the earlier release would start from
+    that snapshot after a rollback. Backups and archives get exports meanwhile.
 
     Invariants: the records of an epoch describe one line of states; a state that a quorum has yet to confirm is not
     recorded; nothing is served until the replay has reached the last record in the log.
@@ -121,14 +122,14 @@ class ReplayCheck:
 
     @property
     def has_fault(self) -> bool:
-        """Whether a fault in an earlier release's entries waits to be accepted. No snapshot may be taken meanwhile."""
+        """Whether a fault in an earlier release's entries waits to be accepted. Only exports are taken meanwhile."""
         return self.is_enabled and bool(self._header.fault)
 
     @property
     def warning(self) -> str:
         """The warning for operators while `has_fault`."""
         return (
-            f"{self._header.fault}, and the earlier release left no record of whether it always did. The node keeps "
+            f"{self._header.fault}, and {OLD_FAULT_TEXT}. The node keeps "
             "its log and the feature level. If the command used to work, go back to that release; if not, run "
             f"`raftlog accept` ({_MANUAL})"
         )

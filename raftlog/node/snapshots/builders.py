@@ -84,6 +84,8 @@ class StatePoint(msgspec.Struct, frozen=True):
     digest: int
     earlier_state: tuple[Index, int] | None = None
     """The index and attribute digest of a recent state, through which a replay must pass."""
+    is_export: bool = False
+    """Whether the snapshot is only for backups and archives, and must not be committed (see `Snapshots`)."""
 
 
 async def snapshot_by_replay(
@@ -126,7 +128,10 @@ async def snapshot_by_replay(
         manifest = await _run_unless_overtaken(overtaken, building)
         if manifest.digest != point.digest:
             raise ReplayDiverged(_difference(manifest, newest, point))
-        await snapshots.adopt(manifest)
+        if point.is_export:
+            snapshots.add_export(manifest)
+        else:
+            await snapshots.adopt(manifest)
         return manifest
     except SnapshotNotTaken:
         await _remove_attempt(snapshots, id)
@@ -208,6 +213,9 @@ async def snapshot_by_capture(
             # Only a user's serialization is in doubt. Without the snapshot, the log would fill the disk.
             cause = "no second process built the snapshot, and it is too large to restore in the node's own"
             context.skipped_checks.report(RESTORE_CHECK, cause, group)
+        if point.is_export:
+            snapshots.add_export(manifest := await writer.finish(point.digest))
+            return manifest
         return await writer.commit(point.digest)
     except SnapshotNotTaken:
         await _remove_attempt(snapshots, id)

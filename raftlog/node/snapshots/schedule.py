@@ -143,7 +143,7 @@ class SnapshotSchedule:
         self._overtaken = asyncio.Event()
         self._has_leftovers = False
         """Whether the last removal of old snapshots did not finish."""
-        self._requested = False
+        self._requested = self._export_requested = False
         self._aborted = False
         """Whether the snapshot in progress is of a state that has been discarded since."""
         self._ended = False
@@ -226,6 +226,36 @@ class SnapshotSchedule:
     def request(self) -> None:
         """Take a snapshot as soon as possible, unless nothing was applied since the last snapshot."""
         self._requested = True
+
+    def request_export(self) -> None:
+        """Export the state as soon as possible: write a snapshot that neither this node nor a peer starts from."""
+        self._export_requested = True
+
+    def begin_export(
+        self, now: Micros, earlier_state: tuple[Index, int] | None
+    ) -> Coroutine[object, object, object] | None:
+        """Start a requested export like `begin_snapshot`. Return None if no export is due."""
+        if not self._export_requested or self._busy or now < self._not_before:
+            return None
+        self._export_requested, applier = False, self._applier
+        meta = SnapshotMeta(
+            applier.applied, self._raft.state.membership_at(applier.applied.index), applier.log_time
+        )
+        maker = self._choose_maker(
+            applier, StatePoint(meta, applier.digest, earlier_state, is_export=True), now
+        )
+        if maker is None:
+            return None
+        self._busy, self._written = True, 0
+        self._idle.clear()
+        return self._make(maker, is_export=True)
+
+    async def _finish_export(self, manifest: Manifest) -> None:
+        """Remove the earlier exports that nobody is reading, or all exports if the state is being replaced."""
+        snapshots, now = self._context.wal.snapshots, self._context.clock.monotonic()
+        self._failures_in_a_row, self.problem, self._written = 0, None, manifest.size
+        snapshots.record_sent(manifest, now)
+        await snapshots.remove_exports(self._group, now=None if self._aborted else now)
 
     def capture_checkpoint(self, now: Micros) -> None:
         """Capture the state, which is at a checkpoint, and write it after the snapshot in progress."""
@@ -451,8 +481,8 @@ class SnapshotSchedule:
                 raise StateTooLarge(f"the state has more than {max_bytes} bytes")
             yield piece
 
-    async def _make(self, maker: SnapshotMaker) -> None:
-        """Write a snapshot, report it to the core, and compact the log."""
+    async def _make(self, maker: SnapshotMaker, *, is_export: bool = False) -> None:
+        """Write a snapshot. Unless it is an export, report it to the core and compact the log."""
         try:
             if not await self._confirmed():
                 raise StateUnconfirmed("the snapshot is postponed until a quorum confirms this node's state")
@@ -464,6 +494,9 @@ class SnapshotSchedule:
                 manifest = await maker()
             if self._ended:
                 return  # the group was removed, and all its snapshots will be deleted
+            if is_export:
+                await self._finish_export(manifest)
+                return
             if self._machine is None:
                 duration = self._context.clock.monotonic() - started_at
                 self._cooldown_until = started_at + _CAPTURE_COOLDOWN_FACTOR * duration

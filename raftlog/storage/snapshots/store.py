@@ -49,6 +49,9 @@ class Snapshots:
 
     One task per group writes at a time. Reads may run concurrently, even while a snapshot is being dropped.
 
+    An *export* is a snapshot for backups and archives only. Its manifest is never written, so no release starts
+    from an export, and the next start removes its parts as leftovers.
+
     Invariants:
     - the snapshot that `newest` returns is durable, and stays until a newer snapshot of its group is durable;
     - a manifest is removed before its parts, so no manifest on disk names a removed file;
@@ -70,6 +73,7 @@ class Snapshots:
         self._part_size = part_size
         self._shared = SharedParts(disk)
         self._groups: dict[GroupId, list[Manifest]] = {}
+        self._exports: list[Manifest] = []
         self._damage: list[Damage] = []
         self._damage_in_place: list[Damage] = []
         """The damage in files that have not been quarantined yet."""
@@ -159,8 +163,8 @@ class Snapshots:
 
     @property
     def _listed(self) -> set[str]:
-        """The file names of the parts of all snapshots."""
-        return {name for manifest in self._all_manifests for name in manifest.part_names}
+        """The file names of the parts of all snapshots and exports."""
+        return {name for manifest in (*self._all_manifests, *self._exports) for name in manifest.part_names}
 
     @property
     def _damaged_shared(self) -> list[str]:
@@ -179,6 +183,10 @@ class Snapshots:
     def find(self, id: SnapshotId) -> Manifest | None:
         """Return the snapshot with the given id, or None if the directory does not have it."""
         return next((manifest for manifest in self._all_manifests if manifest.id == id), None)
+
+    def exports(self, group: GroupId) -> tuple[Manifest, ...]:
+        """Return the exports of a group, newest last."""
+        return tuple(manifest for manifest in self._exports if manifest.group == group)
 
     @property
     def damage(self) -> tuple[Damage, ...]:
@@ -358,7 +366,27 @@ class Snapshots:
         manifests.append(manifest)
         manifests.sort(key=lambda snapshot: (snapshot.meta.last.index, snapshot.id))
 
+    def add_export(self, manifest: Manifest) -> None:
+        """Register a snapshot whose parts are written as an export, instead of committing it."""
+        self._exports.append(manifest)
+        self._shared.unfinished.discard(manifest.id)
+
     # -- removal
+
+    async def remove_exports(self, group: GroupId, *, now: Micros | None = None) -> None:
+        """Remove a group's exports. If `now` is given, those that are being read stay, as in `keep_newest`.
+
+        Raises:
+            DiskError: a removal failed. The next start removes the rest.
+        """
+        held = () if now is None else self._held(self.exports(group), now)
+        expired = [manifest for manifest in self.exports(group) if manifest not in held]
+        self._exports = [manifest for manifest in self._exports if manifest not in expired]
+        for manifest in expired:
+            self._sent_at.pop(manifest.id, None)
+            await self.remove_attempt(manifest.id)
+        if expired:
+            await self._remove_unlisted(even_the_last=True)
 
     def record_sent(self, manifest: Manifest, now: Micros) -> None:
         """Record that data of a snapshot was sent to a peer, so that `keep_newest` retains the snapshot for a while."""
@@ -376,6 +404,7 @@ class Snapshots:
             DiskError: a removal failed. The next call removes the leftovers.
         """
         assert count >= 1, "the newest snapshot is what the log relies on"
+        await self.remove_exports(group, now=now)
         older = [manifest for manifest in self.all(group)[:-count] if manifest != also]
         held = () if now is None else self._held(older, now)
         for manifest in older:
@@ -411,6 +440,8 @@ class Snapshots:
         Raises:
             DiskError: a removal failed. The next call removes the rest.
         """
+        for group in filter(has_ended, sorted({manifest.group for manifest in self._exports})):
+            await self.remove_exports(group)
         ended = [
             manifest
             for manifest in (*self._half_removed.values(), *self._all_manifests)

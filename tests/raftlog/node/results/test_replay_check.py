@@ -5,10 +5,16 @@ from random import Random
 
 import pytest
 
+from raftlog.admin import Refused
+from raftlog.admin.backup.online import BackupOptions, back_up
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.versions import LEVEL, RECORDS_RESULTS
 from raftlog.machine.result import Kind
 from raftlog.node.snapshots.retention import Retention
+from raftlog.storage.snapshots.store import HOLD_TIME
+from tests.raftlog.archive.sim_archivers import Archiver
 from tests.raftlog.node.results.support import (
     OUTSIDE,
     Till,
@@ -168,6 +174,44 @@ async def test_a_fault_in_the_log_of_an_earlier_release_keeps_the_log_and_the_le
     await asyncio.sleep(8)
     assert all_serve(world), "the second upgrade has nothing to complain of"
     assert levels(world) == {LEVEL}
+
+
+@pytest.mark.medium
+@cluster_test(machine=Till, level=EARLIER)
+async def test_backups_and_archives_continue_after_an_old_fault_and_leave_the_way_back(world, tmp_path):
+    await run(world, (Till.sell, 10))
+    await asyncio.sleep(1)
+    world.level = LEVEL
+    await restart(world)
+    await asyncio.sleep(6)
+    addresses = [f"{host.name}:2" for host in world.hosts]
+    for _ in range(2):
+        await run(world, (Till.note,))
+        await asyncio.sleep(HOLD_TIME / 1e6 + 1)
+        notes, options = [], BackupOptions(from_leader=True, replace=True)
+        await back_up(
+            world.operator(),
+            addresses,
+            tmp_path / "b",
+            clock=world.clock,
+            options=options,
+            on_note=notes.append,
+        )
+        assert check_backup(tmp_path / "b").groups[0].last.index == node_of(leader_of(world)).applied(
+            META_GROUP
+        )
+        assert "(Till.sell) now raises KeyError" in notes[0]
+    assert max(len(node_of(host).wal.snapshots.exports(META_GROUP)) for host in world.hosts) == 1
+    for _ in range(2):
+        await Archiver(world, tmp_path / "a", once=True, snapshot_every=1).start().task
+    assert list(tmp_path.glob("a/groups/0/parts/*"))
+    with pytest.raises(Refused, match="raftlog accept"):
+        await take_snapshot(world.operator(), addresses[0], META_GROUP, stall_timeout=5)
+    assert not any(node_of(host).newest_snapshot(META_GROUP) for host in world.hosts)
+    world.level = EARLIER
+    await restart(world, rate=2)
+    await asyncio.sleep(6)
+    assert await totals_served(world) == {20}
 
 
 @cluster_test(machine=Till, retention=SMALL)
