@@ -89,7 +89,7 @@ class BackupFolder:
         try:
             unchecked.replace(file)
             sync_directory(self._folder)
-            return AddedBackup(file, backup, self._prune(backup.header.cluster, file))
+            return AddedBackup(file, backup, self._prune(backup.header.cluster, file, on_note))
         except OSError as error:
             raise CannotWrite(f"{self._folder} cannot be changed: {error.strerror}") from error
 
@@ -118,13 +118,17 @@ class BackupFolder:
         """Return the paths of the backups, sorted by name."""
         return sorted(path for path in self._folder.glob("*.backup") if _NAME.match(path.name))
 
-    def _prune(self, cluster: ClusterId, new_backup: Path) -> tuple[Path, ...]:
+    def _prune(
+        self, cluster: ClusterId, new_backup: Path, on_note: Callable[[str], None]
+    ) -> tuple[Path, ...]:
         """Remove the oldest backups, but never `new_backup`, and return their paths.
 
         Age is measured by log index, because the clock may have gone back.
         """
         indexed = [
-            (_last_indexes(path, cluster), path) for path in self._backup_paths() if path != new_backup
+            (_last_indexes(path, cluster, on_note), path)
+            for path in self._backup_paths()
+            if path != new_backup
         ]
         others = sorted((index, path) for index, path in indexed if index is not None)
         excess = [path for _, path in others[: max(0, len(others) + 1 - self._keep)]]
@@ -133,7 +137,7 @@ class BackupFolder:
         return tuple(excess)
 
 
-def _last_indexes(file: Path, cluster: ClusterId) -> tuple[Index, ...] | None:
+def _last_indexes(file: Path, cluster: ClusterId, on_note: Callable[[str], None]) -> tuple[Index, ...] | None:
     """Return the last index of each group in a backup, or None if the file is damaged, gone or of another cluster.
 
     Two backups with the same index in group 0 have the same groups, so later backups sort later.
@@ -144,5 +148,6 @@ def _last_indexes(file: Path, cluster: ClusterId) -> tuple[Index, ...] | None:
             if reader.header.cluster != cluster:
                 return None
             return tuple(manifest.meta.last.index for manifest in reader.manifests())
-    except (OSError, BackupRefused, BackupDamaged):
+    except (OSError, BackupRefused, BackupDamaged) as error:
+        on_note(f"{file} stays, but does not count as a backup, because it cannot be read: {error}")
         return None

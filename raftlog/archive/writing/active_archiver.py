@@ -51,6 +51,7 @@ from raftlog.archive.writing.snapshots import SnapshotArchiver
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.split import public_name
 
+DAMAGED_SNAPSHOTS = "files of snapshots are damaged: `raftlog archive verify` names them"
 MARK_SECONDS = 5.0
 REVIEW_SECONDS = 600.0
 """The longest pause between two reviews, which list all files, prune them and check the rest."""
@@ -169,8 +170,9 @@ class ActiveArchiver:
     def warning(self) -> str:
         """A message about damaged or unverifiable files, which hold back retention. Empty if there are none."""
         verifier = self._context.verifier
-        if verifier.damaged:
-            return f"{len(verifier.damaged):,} of its files are damaged: `raftlog archive verify` names them"
+        # Damaged entries are reported as gaps. Copy the set first, because another thread adds to it.
+        if any("/entries/" not in name for name in verifier.damaged.copy()):
+            return DAMAGED_SNAPSHOTS
         return self._unverifiable_warning if verifier.unverifiable else ""
 
     @property

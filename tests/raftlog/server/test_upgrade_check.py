@@ -34,13 +34,14 @@ from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server import Address, CannotServe, Server
 from raftlog.server.http_app import why_not_ready
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
-from raftlog.upgrade.source_store import SourceStore
+from raftlog.upgrade.source_store import SourceStore, read_stored_sources
 from raftlog.util.clock import SystemClock
 from raftlog.util.worker import Worker
 from tests.raftlog.upgrade.changed_classes import ALLOWED, HEAD, REWRITES, SHOP, Change
 from tests.support.cluster import submit
 from tests.support.polling import until
 from tests.support.servers import CLUSTER, member, options
+from tests.support.stray_files import leave_system_files, litter
 
 pytestmark = pytest.mark.real
 
@@ -117,6 +118,39 @@ async def test_a_change_of_what_is_stored_is_found_without_commands_after_the_sn
         await client.call(module.Shop.bill, 1, module.State.OPEN)
         await snapshot(server)
     assert found in await refusal(data, shop(REWRITES[change]))
+
+
+@pytest.mark.medium
+async def test_stray_files_in_every_folder_change_nothing(shop: Edit, tmp_path: Path) -> None:
+    data, module = tmp_path / "n1", shop()
+    data.mkdir()
+    leave_system_files(data)
+    assert await sell(data, module) == 250
+    async with member(data, module.Shop) as server:
+        await snapshot(server)
+    litter(data)
+    files = {*data.glob("*.snap"), *data.glob("*.part")}
+    assert set(read_stored_sources(data, module.Shop, META_GROUP)[1]) == {"class.json", "changed_shop.py"}
+    assert "seems to be Shop.turnover" in await refusal(data, shop(REWRITES["a renamed attribute"]))
+    assert await sell(data, shop()) == 500
+    assert files <= set(data.iterdir())
+
+
+@pytest.mark.parametrize("is_earlier_release", [False, True])
+def test_a_stray_file_does_not_change_which_class_ran_last(
+    shop: Edit, tmp_path: Path, is_earlier_release: bool
+) -> None:
+    folders = []
+    for seconds, change in enumerate((None, ALLOWED["a removed attribute"])):
+        store = SourceStore(tmp_path, shop(change).Shop)
+        store.store()
+        folders.append(folder := tmp_path / "code" / store.name)
+        if is_earlier_release:
+            (folder / "last-run").unlink()
+        for path in (folder, *folder.iterdir()):
+            os.utime(path, (seconds, seconds))
+    leave_system_files(folders[0])
+    assert SourceStore(tmp_path, shop(REWRITES["a renamed field"]).Shop).previous_class() == folders[1]
 
 
 async def snapshot(server: Server) -> None:
@@ -417,7 +451,7 @@ async def test_the_sources_are_as_private_as_the_directory(shop: Edit, tmp_path:
     data.mkdir(mode=0o700)
     await sell(data, shop())
     found = list((data / "code").rglob("*"))
-    assert len(found) == 3
+    assert len(found) == 4
     assert not [each for each in (data / "code", *found) if each.stat().st_mode & 0o077]
 
 

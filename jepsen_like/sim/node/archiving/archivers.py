@@ -27,7 +27,7 @@ from raftlog.archive.files.catalog import GroupCatalog
 from raftlog.archive.files.encryption import Keys, new_key
 from raftlog.archive.files.format import GroupMark, folder
 from raftlog.archive.files.store import Store
-from raftlog.archive.writing.active_archiver import MARK_SECONDS
+from raftlog.archive.writing.active_archiver import DAMAGED_SNAPSHOTS, MARK_SECONDS
 from raftlog.archive.writing.archiver import run_archiver
 from raftlog.archive.writing.context import ArchiverOptions, ArchiveSource, HistoryRewritten
 from raftlog.archive.writing.integrity import SCRUB_FILES
@@ -390,7 +390,7 @@ class Archivers:
         limit, statuses = (self._world.true_time - since) / 1e6 - MARK_SECONDS - 1, self._statuses()
         return bool(statuses) and all(
             status.host
-            and not status.trouble
+            and (not status.trouble or (status.trouble == DAMAGED_SNAPSHOTS and self._store.has_damaged_file))
             and status.confirmed_seconds is not None
             and max(status.lag_seconds, status.confirmed_seconds) < limit
             for status in statuses
