@@ -101,6 +101,8 @@ SPLITS_SHARDS = 9
 """The first level at which an existing state machine may be placed, and split into more shards."""
 ATTACHES_GROUPS = 9
 """The first level at which a state machine may have attached groups."""
+DROPS_EXPIRED_DATA = 10
+"""The first level at which any entry removes expired idempotency keys, and `Sql` keeps no confirmed change."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -105,8 +105,7 @@ class IdempotencyKeys:
     def admit(self, command: Command, now: Micros, level: int = LEVEL) -> Result | None:
         """Return None if the command must be applied, or else the result to respond with."""
         records = self._records
-        while records and self._oldest_age(now) >= RETENTION:
-            self._remove_oldest()
+        self.remove_expired(now)
         if (record := records.get(_key_of(command))) is not None:
             if command.caller == HANDLER and level >= HAS_HANDLERS:
                 return self._readmit(command, record, now)
@@ -118,6 +117,11 @@ class IdempotencyKeys:
                 return TABLE_FULL
             self._remove_oldest()
         return None
+
+    def remove_expired(self, now: Micros) -> None:
+        """Remove the keys that are older than `RETENTION`, with their results."""
+        while self._records and self._oldest_age(now) >= RETENTION:
+            self._remove_oldest()
 
     def _readmit(self, command: Command, record: _Record, now: Micros) -> Result | None:
         """Admit a handler's command whose key has a record."""

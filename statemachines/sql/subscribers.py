@@ -26,6 +26,8 @@ MAX_CHANGES = 50_000_000
 """The maximum number of retained changes. Beyond it, the slowest subscriber is marked as lost."""
 MAX_SCAN = 100_000
 """The maximum number of changes that one request scans or deletes."""
+_CLEARS_LAST_LEVEL = 10
+"""The feature level from which the last change loses its values once all subscribers have confirmed it."""
 
 
 class Subscriber(NamedTuple):
@@ -94,8 +96,7 @@ def layout_id(db: Database, table: str, columns: list[str]) -> int:
     known = db.execute("select id from raftlog_layouts where name = ? and columns = ?", row).fetchone()
     if known is not None:
         return int(known[0])
-    (width,) = db.execute("select count(*) - 3 from pragma_table_info('raftlog_changes')").fetchone()
-    for at in range(width, 2 * len(columns)):
+    for at in range(_value_columns(db), 2 * len(columns)):
         db.execute(f"alter table raftlog_changes add column c{at}")
     return int(db.execute("insert into raftlog_layouts (name, columns) values (?, ?)", row).lastrowid or 0)
 
@@ -131,6 +132,10 @@ def remove_unneeded(db: Database) -> None:
         db.execute(
             "delete from raftlog_changes where position <= ?", (min(floor, last - 1, first + MAX_SCAN),)
         )
+        if floor == last and db.level >= _CLEARS_LAST_LEVEL:
+            # That change may be the deletion of a row that must leave no trace in snapshots.
+            values = "".join(f", c{at} = null" for at in range(_value_columns(db)))
+            db.execute(f"update raftlog_changes set layout = 0, kind = 0{values} where position = ?", (last,))
 
 
 def mark_slowest_lost(db: Database) -> None:
@@ -151,6 +156,11 @@ def _next_needed(db: Database, subscriber: Subscriber, by_table: dict[str, list[
         (subscriber.position, end),
     ).fetchone()
     return end + 1 if row is None else int(row[0])
+
+
+def _value_columns(db: Database) -> int:
+    """Return the number of columns that `raftlog_changes` has for values."""
+    return int(db.execute("select count(*) - 3 from pragma_table_info('raftlog_changes')").fetchone()[0])
 
 
 def _continue_after(db: Database, position: int) -> None:

@@ -26,6 +26,7 @@ from raftlog.core.versions import (
     BEGINS_HISTORY,
     COMPARES_MIGRATIONS,
     COMPOSES_STATE,
+    DROPS_EXPIRED_DATA,
     FILLS_DEFAULTS,
     HAS_HANDLERS,
     HAS_TIMERS,
@@ -366,6 +367,8 @@ class Applier:
             pass  # lifting the seal skips its whole duration
         elif entry.term == self.applied.term:
             runner.sessions.time += entry.log_time - self.log_time
+            if self.versions.level >= DROPS_EXPIRED_DATA:  # results may contain data that was deleted since
+                runner.sessions.keys.remove_expired(runner.sessions.time)
         elif self.applied.index:
             self._skip_time(entry.log_time - self.log_time)
         context.left_out = self._clock_offset

@@ -78,6 +78,15 @@ def started(**limits):
     return log, applier
 
 
+def test_an_expired_result_leaves_snapshots_although_no_other_key_is_used():
+    log, applier = started()
+    (result,) = applier.apply(log.entry(keyed("k")))
+    plain = Command(0, 0, 0, MACHINE, 1, encode_call(Journal.set_open, True))
+    for step, is_stored in ((RETENTION - 1, True), (1, False)):
+        applier.apply(log.entry(plain, step=step))
+        assert (result.body in b"".join(applier.write(applier.capture()))) == is_stored
+
+
 def test_callers_have_separate_keys():
     log, applier = started()
     first, other, again = applier.apply(
