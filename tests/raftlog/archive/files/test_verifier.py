@@ -1,6 +1,7 @@
 """Without the key, damaged and unverifiable files are neither called intact nor relied on."""
 
 import asyncio
+import json
 import shutil
 from pathlib import Path
 
@@ -10,12 +11,15 @@ from raftlog import Archive
 from raftlog.archive.files.archive_files import ArchiveFiles, compress
 from raftlog.archive.files.encryption import Keys, new_key
 from raftlog.archive.files.format import FOREVER
+from raftlog.archive.files.store import open_store
 from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.reading.inspection import find_problems
+from raftlog.archive.writing import integrity
 from raftlog.archive.writing.retention import RetentionPlan, apply_retention
-from raftlog.testing.memory_store import MemoryStore
 from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, counted, damage_in
+from tests.raftlog.node.snapshots.test_transfer_shared_files import Journal
 from tests.support.cluster import SimulatedCluster, add, cluster_test, run_cluster
+from tests.support.processes import raftlog
 from tests.support.stray_files import leave_system_files, litter
 
 pytest.importorskip("pyrage", reason="needs pyrage")
@@ -104,17 +108,24 @@ def test_stray_files_are_not_part_of_an_archive(place: Path, key: Path) -> None:
     assert damage_in(place, key=key) == []
 
 
-def test_a_second_write_keeps_an_intact_file_and_replaces_a_damaged_one() -> None:
-    store = MemoryStore()
+@pytest.mark.parametrize("is_bucket", [False, True])
+def test_a_second_write_keeps_an_intact_file_and_replaces_a_damaged_one(
+    tmp_path: Path, is_bucket: bool
+) -> None:
+    if is_bucket:
+        pytest.importorskip("obstore", reason="needs obstore")
+    store = open_store("memory:///archive" if is_bucket else tmp_path)
     files = ArchiveFiles.open_to_write(store, Keys([PUBLIC]), 1, 1)
     assert [files.write(PART, compress(b"x")) for _ in range(2)] == [True, False]
-    store.files[PART] = flipped(store.files[PART])
+    content = store.read(PART)
+    store.remove([PART])
+    store.create(PART, flipped(content))
     assert files.write(PART, compress(b"x"))
     files.remove_orphaned_checksums()
     assert Verifier(files).verify(PART)
     store.remove([PART])
     files.remove_orphaned_checksums()
-    assert list(store.files) == ["archive.json"]
+    assert store.names("") == ["archive.json"]
 
 
 @pytest.mark.medium
@@ -132,3 +143,28 @@ async def test_the_latest_moment_does_not_depend_on_unverifiable_files(
         (status,) = world.hosts[0].archives.statuses()
         assert "have no checksum" in status.trouble
     assert counted(Archive(place, key=key), "latest") == 2
+
+
+@pytest.mark.medium
+@cluster_test(machine=Journal)
+async def test_a_snapshot_does_not_build_on_a_damaged_part(
+    world: SimulatedCluster, tmp_path: Path, key: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(integrity, "SCRUB_FILES", 0)
+    place = tmp_path / "archive"
+    async with archiving(world, place, Keys([PUBLIC]), snapshot_every=SECOND):
+        await add(world, 30)
+        await asyncio.sleep(5)
+        (part,) = place.glob("groups/0/parts/*.shared.*")
+        part.write_bytes(flipped(part.read_bytes()))
+        await add(world, 1)
+    assert part in newest_parts(place)
+    assert damage_in(place, key=key) == []
+
+
+def test_verify_fails_while_files_have_no_checksum(place: Path, key: Path) -> None:
+    shutil.rmtree(place / "checksums")
+    result = raftlog("archive", "verify", place, "--json")
+    assert (result.code, json.loads(result.out)["sound"]) == (1, False)
+    assert raftlog("archive", "verify", place, "--key", key, "--add-checksums").code == 0
+    assert raftlog("archive", "verify", place).code == 0
