@@ -109,5 +109,6 @@ def test_a_salvage_that_loses_a_record_group_warns_and_its_topics_serve(tmp_path
 
     run_cluster(scenario, machine=Topics)
     asyncio.run(write())
-    assert ["no consistent cut" in warning for warning in warnings] == [True]
+    assert ["is not checked" in warning for warning in warnings[:-1]] == [True] * 3
+    assert "no consistent cut" in warnings[-1]
     assert run(copied_in(file, Topics, is_cut=False), seed=1) == 2

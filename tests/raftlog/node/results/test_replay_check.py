@@ -14,6 +14,7 @@ from raftlog.core.versions import LEVEL, RECORDS_RESULTS
 from raftlog.machine.result import Kind
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage.snapshots.store import HOLD_TIME
+from raftlog.testing.memory_store import MemoryStore
 from tests.raftlog.archive.sim_archivers import Archiver
 from tests.raftlog.node.results.support import (
     OUTSIDE,
@@ -202,9 +203,11 @@ async def test_backups_and_archives_continue_after_an_old_fault_and_leave_the_wa
         )
         assert "(Till.sell) now raises KeyError" in notes[0]
     assert max(len(node_of(host).wal.snapshots.exports(META_GROUP)) for host in world.hosts) == 1
+    archiver = Archiver(world, tmp_path, once=True, snapshot_every=1)
+    archiver.store = MemoryStore()
     for _ in range(2):
-        await Archiver(world, tmp_path / "a", once=True, snapshot_every=1).start().task
-    assert list(tmp_path.glob("a/groups/0/parts/*"))
+        await archiver.start().task
+    assert archiver.store.names("groups/0/parts/")
     with pytest.raises(Refused, match="raftlog accept"):
         await take_snapshot(world.operator(), addresses[0], META_GROUP, stall_timeout=5)
     assert not any(node_of(host).newest_snapshot(META_GROUP) for host in world.hosts)
