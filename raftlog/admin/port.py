@@ -14,7 +14,7 @@ from raftlog.transport.grpc_errors import DENIED, GRPC_FAILURES, connection_lost
 from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
 from raftlog.util.picklable_error import Portable
 
 _NO_ANSWER_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
@@ -63,8 +63,8 @@ class AdminPort(Protocol):
 class GrpcAdminPort:
     """The `AdminPort` over gRPC, with one channel per address."""
 
-    def __init__(self, tls: TlsFiles | None = None) -> None:
-        self._tls = None if tls is None else DialerTls(tls)
+    def __init__(self, tls: TlsFiles | OutgoingTls | None = None) -> None:
+        self._tls = outgoing_tls(tls)
         self._channels: dict[str, grpc.aio.Channel] = {}
 
     async def send(

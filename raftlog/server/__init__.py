@@ -7,7 +7,7 @@ Start reading at `server`, which wires the other modules together.
 - Users' classes: `machine_loader` imports them, and `upgrade_check` compares a changed class with its predecessor.
 - Shards: `declared_layouts` checks the configured numbers, and `split_dry_run` divides a copy of a state.
 - Ports: `grpc`, `http` (opened by `http_listener`, assembled in `http_app`), `console` and `front_end`. All of them
-  share `access`, `connection_limit` and `internal_errors`.
+  share `access`, `certificate_renewal`, `connection_limit` and `internal_errors`.
 - Request handling: `services` for clients, `admin_service` and `status` for operators, `archive_service` and
   `archive_registry` for archivers.
 - Work on the leader: `leadership`, and the `handlers` of events.

@@ -30,7 +30,7 @@ from raftlog.server.services.gateway import Gateway
 from raftlog.server.services.subscriptions import EventService
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.transport.peer.connection_log import OnEvent
-from raftlog.transport.tls_reload import ServerTls
+from raftlog.transport.tls_reload import OutgoingTls, ServerTls
 from raftlog.util.clock import Clock
 from raftlog.util.file_watcher import WatchedFiles
 
@@ -71,7 +71,7 @@ class ServerContext:
     space: DiskSpace = field(init=False)
     """Measures the free space of the data directory's file system."""
     tls: ServerTls | None = field(init=False)
-    """The TLS credentials of the server's ports; None without TLS."""
+    """The TLS credentials with which the node serves and dials; None without TLS."""
     access: Access = field(init=False)
     """The access policy of all ports."""
     internal_errors: InternalErrors = field(init=False)
@@ -100,10 +100,7 @@ class ServerContext:
         self.space = self.ports.disk_space()
         self.space.on_measured = partial(self.skipped_checks.update, "disk_space")
         self.skipped_checks.update(REGISTRY_CHECK, self.directory.archives.load_failure)
-        self.tls = None
-        if files := self.options.tls:
-            self.tls = ServerTls(files)
-            self.files.add("certificates", files.paths, self.tls.reload)
+        self.tls = None if self.options.tls is None else ServerTls(self.options.tls)
         self.access = self.ports.access()
 
     @property
@@ -120,7 +117,11 @@ class ServerContext:
 
         `server_name` is the name that other nodes' certificates must have, if it is not the host that is dialed.
         """
-        return Operator(port=self.ports.admin_port(server_name))
+        return Operator(port=self.ports.admin_port(self.outgoing_tls(server_name)))
+
+    def outgoing_tls(self, server_name: str | None = None) -> OutgoingTls | None:
+        """Return the credentials for a dialer. Never dial with `options.tls`: the node may have rejected its files."""
+        return None if self.tls is None else self.tls.outgoing(server_name)
 
     async def resolve(self, host: str, port: int) -> list[str]:
         """Return the sorted `ip:port` addresses of a DNS name.
@@ -182,14 +183,20 @@ class FileReloader:
 
     async def run(self) -> None:
         """Poll for changes until cancelled. Return at once if no files were added."""
-        while self._file_sets:
-            await asyncio.sleep(CHECK_SECONDS)
+        async with (
+            asyncio.TaskGroup() as tasks
+        ):  # a slow trial of certificates must not delay a change of roles
             for file_set in self._file_sets:
-                if file_set.watched.have_changed():
-                    file_set.must_apply = True
-                elif file_set.must_apply:
-                    file_set.must_apply = False
-                    await self._apply(file_set)
+                tasks.create_task(self._poll(file_set), name=f"reload {file_set.label}")
+
+    async def _poll(self, file_set: _FileSet) -> None:
+        while True:
+            await asyncio.sleep(CHECK_SECONDS)
+            if file_set.watched.have_changed():
+                file_set.must_apply = True
+            elif file_set.must_apply:
+                file_set.must_apply = False
+                await self._apply(file_set)
 
     async def _apply(self, file_set: _FileSet) -> None:
         try:

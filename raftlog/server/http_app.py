@@ -80,10 +80,15 @@ class HttpApp:
         """
         context, options, tls = self._context, self._context.options, self._context.tls
         advertised = Address.parse(self._grpc.advertised)
-        guard = HttpGuard(context.access, frozenset({advertised.host.lower(), self._listen.host.lower()}))
+        cluster_hosts = configured.hosts if (configured := options.initial or options.cluster) else ()
+        guard = HttpGuard(
+            context.access,
+            frozenset({advertised.host.lower(), self._listen.host.lower(), *cluster_hosts}),
+            is_certified=lambda name: tls is not None and tls.current.covers(name),
+        )
         async with AsyncExitStack() as stack:
             dialer = await stack.enter_async_context(LocalDialer(self._grpc.log.serve_local))
-            own, others = self._grpc.advertised, OwnNodeDialer(GrpcDialer(tls=options.tls))
+            own, others = self._grpc.advertised, OwnNodeDialer(GrpcDialer(tls=context.outgoing_tls()))
             stack.push_async_callback(others.close)
             any_node = ShortcutDialer(lambda address: address == own, dialer, others)
 
@@ -178,6 +183,7 @@ class HttpApp:
             client_connections=context.connections.count,
             max_client_connections=context.connections.max_served,
             is_memory_low=bool(memory_warning(context)),
+            has_rejected_files=bool(context.files.problems),
             disk_free=None if space is None else space.free,
             disk_size=None if space is None else space.size,
             certificate_end=None if context.tls is None else context.tls.expires_at,

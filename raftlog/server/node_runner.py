@@ -165,7 +165,7 @@ class NodeRunner:
         cluster = self._context.directory.identity.cluster
         assert cluster is not None, "a node runs in a cluster"
         self._port.join(cluster, lambda: wal.listed.cluster is not None)
-        dialer = self._context.ports.dialer(SILENCE_SECONDS)
+        dialer = self._context.ports.dialer(self._context.outgoing_tls(), SILENCE_SECONDS)
         self._context.gateway = Gateway(node, dialer, self._report_error)
         try:
             async with node:

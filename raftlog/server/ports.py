@@ -9,7 +9,6 @@ import shutil
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -30,6 +29,7 @@ from raftlog.storage.snapshots import PART_SIZE
 from raftlog.transport.address import resolve_name
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Dialer
+from raftlog.transport.tls_reload import OutgoingTls
 from raftlog.util.clock import Clock
 from raftlog.util.process_limits import MemoryUse, memory_use
 
@@ -97,16 +97,13 @@ class Ports:
 
     # -- the network
 
-    def admin_port(self, server_name: str | None) -> AdminPort:
-        """Return a new port for admin requests. `ServerContext.operator` explains `server_name`."""
-        tls = self._options.tls
-        if tls is not None and server_name is not None:
-            tls = replace(tls, name_override=server_name)
+    def admin_port(self, tls: OutgoingTls | None) -> AdminPort:
+        """Return a new port for admin requests."""
         return GrpcAdminPort(tls)
 
-    def dialer(self, timeout: float) -> Dialer:
+    def dialer(self, tls: OutgoingTls | None, timeout: float) -> Dialer:
         """Return a new dialer, with which the node is a client of other nodes."""
-        return GrpcDialer(tls=self._options.tls, timeout=timeout)
+        return GrpcDialer(tls=tls, timeout=timeout)
 
     async def resolve(self, host: str, port: int) -> list[str]:
         """Return the sorted `ip:port` addresses of a DNS name, or raise OSError."""

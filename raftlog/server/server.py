@@ -154,7 +154,7 @@ class Server:
     async def client(self, **options: Any) -> AsyncIterator["Client"]:
         """Open a client of the cluster that reaches this node in process, without gRPC.
 
-        `options` are passed to `Client`. The client follows the leader to other nodes, using this node's TLS files.
+        `options` are passed to `Client`. The client follows the leader to other nodes, with this node's credentials.
         This node's access list does not apply to the client. Close the client before the server.
 
         Example:
@@ -167,7 +167,7 @@ class Server:
             return address == self.advertised and self.node is not None
 
         async with AsyncExitStack() as stack:
-            grpc_dialer = GrpcDialer(tls=self.options.tls)
+            grpc_dialer = GrpcDialer(tls=self._context.outgoing_tls())
             stack.push_async_callback(grpc_dialer.close)
             local_dialer = await stack.enter_async_context(LocalDialer(self._grpc.log.serve_local))
             client = Client(

@@ -40,6 +40,7 @@ from raftlog.testing.transport import SimBulk, SimTransport
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.peer.connection_log import OnEvent, ignore
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity
+from raftlog.transport.tls_reload import OutgoingTls
 from raftlog.util.clock import Clock
 from raftlog.util.process_limits import MemoryUse
 
@@ -103,10 +104,10 @@ class SimPorts(Ports):
     def surroundings(self, machine: type) -> Mapping[str, str]:
         return {}  # a run must not depend on what is installed
 
-    def admin_port(self, server_name: str | None) -> AdminPort:
+    def admin_port(self, tls: OutgoingTls | None) -> AdminPort:
         return SimAdminPort(self.network, self.host)
 
-    def dialer(self, timeout: float) -> Dialer:
+    def dialer(self, tls: OutgoingTls | None, timeout: float) -> Dialer:
         return SimDialer(self.network, self.host, timeout=timeout)
 
     async def resolve(self, host: str, port: int) -> list[str]:

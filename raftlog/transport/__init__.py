@@ -5,7 +5,7 @@
 - `address`, `backoff`, `limits`: address parsing, reconnect delays, queue sizes and timeouts.
 - `direct`: TCP connections that take over the frames of gRPC streams.
 - `struct_codec`: conversion between structs and protobuf messages.
-- `tls`, `tls_reload`, `tls_grpc`: TLS credentials, and reloading them without a restart.
+- `tls`, `tls_credentials`, `tls_reload`, `tls_grpc`: TLS credentials, and reloading them without a restart.
 - `grpc_options`, `grpc_errors`, `fork_safety`: gRPC's channel options, its errors, and the processes that cannot
   use it.
 

@@ -24,7 +24,7 @@ from typing import Any, cast
 
 from raftlog.transport.address import Address, host_of
 from raftlog.transport.limits import FRAME_OVERHEAD, TransportLimits
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls
 
 OFFER_KEY = "raftlog-direct"
 """The gRPC metadata key of the request for an offer, and of the offer."""
@@ -377,7 +377,7 @@ def parse_offer(offer: str) -> tuple[int, bytes]:
 
 
 async def connect(
-    address: str, offer: str, tls: DialerTls | None, limits: TransportLimits
+    address: str, offer: str, tls: OutgoingTls | None, limits: TransportLimits
 ) -> DirectConnection:
     """Open the direct connection that the node with the gRPC address `address` has offered.
 

@@ -5,7 +5,7 @@ import grpc.aio
 from raftlog.transport.fork_safety import check_grpc
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls
 
 _KEEPALIVE_MS = 5_000
 _KEEPALIVE_TIMEOUT_MS = 2_500
@@ -75,7 +75,7 @@ def channel_options(limits: TransportLimits) -> list[tuple[str, int]]:
 
 
 def open_channel(
-    address: str, tls: DialerTls | None, limits: TransportLimits, *, receives_data: bool = True
+    address: str, tls: OutgoingTls | None, limits: TransportLimits, *, receives_data: bool = True
 ) -> grpc.aio.Channel:
     """Create a gRPC channel to `host:port`. The channel connects on first use.
 

@@ -20,13 +20,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import grpc
-import grpc.aio
 
 HANDSHAKE_SECONDS = 10
 """The time after which the server closes an unfinished handshake, including the handshake that pins a factory."""
 _SWAP_SECONDS = 2.0
 """The max age of the pin when a swap starts. The old factory outlives the swap by the rest of `HANDSHAKE_SECONDS`."""
-_TRIAL_HOST = "127.0.0.1"
 _HANDSHAKE_RECORD = b"\x16"
 """The first byte of a TLS record with a ServerHello. A server that gives up sends an alert record instead."""
 
@@ -56,7 +54,6 @@ class GrpcCertificate:
             self._fetch,  # type: ignore[arg-type]  # the stubs omit the documented None
             require_client_authentication=mutual,
         )
-        self._mutual = mutual
         self._offer: _Offer | None = None
         self._addresses: list[tuple[str, int]] = []
         self._handshakes: set[asyncio.BaseTransport] = set()
@@ -68,22 +65,26 @@ class GrpcCertificate:
     async def replace(self, certificate: grpc.ServerCertificateConfiguration) -> None:
         """Make the running server use `certificate` for new connections. Calls must not overlap.
 
+        The certificate must have passed a trial handshake. gRPC silently keeps the old certificate if it cannot load
+        the new one. It also loads keys with which it cannot sign, and then no pin could be opened to replace them.
+
         Raises:
-            CertificateUnusable: gRPC does not support the certificate.
             CertificateNotReplaced: the server does not accept our connections, for example at its connection limit.
         """
+        was_offered = False
         try:
-            await self._try_out(certificate)
             deadline = time.monotonic() + _SWAP_SECONDS
             async with asyncio.timeout(_SWAP_SECONDS):
                 # The pin stays open, whatever happens next, until the server's handshake timeout closes it.
                 await self._start_handshake()
-                self._offer = _Offer(certificate, deadline)
+                self._offer, was_offered = _Offer(certificate, deadline), True
                 # gRPC fetches only when a connection arrives, and the next client may come after the pin is gone.
                 (await self._start_handshake()).abort()
                 if self._offer is not None:
                     raise TimeoutError
         except OSError as error:
+            if was_offered and self._offer is None:
+                return  # gRPC has taken the certificate, for this connection or for another
             reason = error.strerror or str(error) or "timed out"
             raise CertificateNotReplaced(
                 f"the node must connect to its own gRPC port to switch certificates, and keeps trying: {reason}"
@@ -95,28 +96,6 @@ class GrpcCertificate:
         """Close the unfinished handshakes. Call this only after the server has stopped."""
         for transport in tuple(self._handshakes):
             transport.close()
-
-    async def _try_out(self, certificate: grpc.ServerCertificateConfiguration) -> None:
-        """Start a handshake with a temporary server that has `certificate` and no services.
-
-        gRPC silently keeps the old certificate if it cannot load the new one. It also loads keys with which it cannot
-        sign, and after that no pin could be opened to replace them.
-        """
-        trial, server = GrpcCertificate(certificate, mutual=self._mutual), grpc.aio.server()
-        try:
-            try:
-                trial.set_address(_TRIAL_HOST, server.add_secure_port(f"{_TRIAL_HOST}:0", trial.credentials))
-            finally:
-                await server.start()  # gRPC frees only servers that have been started
-            async with asyncio.timeout(_SWAP_SECONDS):
-                await trial._start_handshake()
-        except (RuntimeError, ConnectionAbortedError):
-            raise CertificateUnusable(
-                "a trial handshake over loopback failed: gRPC supports keys of the types RSA, P-256 and P-384"
-            ) from None
-        finally:
-            trial.close()
-            await server.stop(None)
 
     def _fetch(self) -> grpc.ServerCertificateConfiguration | None:
         """Return the offered certificate once, and otherwise None. gRPC's threads call this, one at a time."""

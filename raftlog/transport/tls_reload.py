@@ -1,22 +1,42 @@
 """TLS credentials that are reloaded from their files, so that certificates can be renewed without a restart."""
 
 import ssl
-import time
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from dataclasses import replace
+from typing import Any, Protocol
 
 import grpc
 
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
-from raftlog.transport.tls_grpc import CertificateUnusable, GrpcCertificate
+from raftlog.transport.tls_credentials import NodeCredentials
+from raftlog.transport.tls_grpc import GrpcCertificate
 from raftlog.util.file_watcher import WatchedFiles
 
-_UNUSABLE_SECONDS = 60.0
-"""How long to wait before trying the same unusable files again. gRPC prints errors at each attempt."""
+
+class OutgoingTls(Protocol):
+    """The source of the credentials for each new outgoing connection."""
+
+    name_override: str | None
+    options: list[tuple[str, str]]
+    """The gRPC channel options to use with the credentials."""
+
+    def credentials(self) -> grpc.ChannelCredentials:
+        """Return the credentials for a gRPC channel."""
+        ...
+
+    def ssl_context(self) -> ssl.SSLContext:
+        """Return the context for a direct connection."""
+        ...
+
+
+def outgoing_tls(tls: TlsFiles | OutgoingTls | None) -> OutgoingTls | None:
+    """Return the source of credentials for a dialer. Clients give their files, and nodes `ServerTls.outgoing`."""
+    return DialerTls(tls) if isinstance(tls, TlsFiles) else tls
 
 
 class DialerTls:
-    """The credentials for outgoing connections, built from the latest valid set of TLS files."""
+    """The `OutgoingTls` of a client, built from the latest valid set of TLS files."""
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files
@@ -26,7 +46,6 @@ class DialerTls:
         self._is_stale = False
         self.name_override = files.name_override
         self.options = files.channel_options()
-        """The gRPC channel options to use with the credentials."""
 
     def credentials(self) -> grpc.ChannelCredentials:
         """Return the credentials for a new connection, reloading the files if they have changed.
@@ -38,7 +57,7 @@ class DialerTls:
             self._credentials = self._files.channel_credentials()
         elif self._watched.have_changed() or self._is_stale:
             # The files may be only partly replaced, or the process may be out of file descriptors, so try again at
-            # the next connection. If the files stay invalid, the server side reports it.
+            # the next connection.
             self._is_stale = True
             with suppress(BadTlsFiles):
                 self._credentials, self._context = self._files.channel_credentials(), None
@@ -55,75 +74,55 @@ class DialerTls:
         return self._context
 
 
-class ServerTls:
-    """The reloadable credentials of a server's ports. Open connections keep their old credentials.
+class NodeDialerTls:
+    """The `OutgoingTls` of a node, which never reads files."""
 
-    Invariant: invalid files change nothing, and the last valid files stay in use.
+    def __init__(self, current: Callable[[], NodeCredentials], server_name: str | None = None) -> None:
+        """`server_name` is the name to expect in certificates, instead of the configured name or the dialed host."""
+        self._current = current
+        files = current().files
+        self.name_override = server_name or files.name_override
+        self.options = replace(files, name_override=self.name_override).channel_options()
+
+    def credentials(self) -> grpc.ChannelCredentials:
+        return self._current().grpc_client
+
+    def ssl_context(self) -> ssl.SSLContext:
+        return self._current().ssl_client
+
+
+class ServerTls:
+    """The one owner of a node's credentials. Open connections keep their old credentials.
+
+    Invariant: every port serves with `current`, and every part of the node dials with `current`.
     """
 
     def __init__(self, files: TlsFiles) -> None:
         """Load the files, and raise `BadTlsFiles` if a file is missing or invalid."""
-        self._files = files
-        self._watched = WatchedFiles(files.paths)
-        self._unusable_reason, self._unusable_until = "", 0.0
-        self.grpc = GrpcCertificate(files.server_certificate(), mutual=files.mutual)
+        self.current = NodeCredentials(files)
+        self.grpc = GrpcCertificate(self.current.grpc_server, mutual=files.mutual)
         """The certificate of the gRPC port."""
         self.http_context = _ReplaceableContext(ssl.PROTOCOL_TLS_SERVER)
         """The SSL context for the HTTP port, the direct port and the front ends."""
-        self.http_context.latest = files.http_context()
-        self.expires_at = files.certificate_ends()
-        """The expiry of the current certificate, in seconds since the Unix epoch."""
-        self._is_trusted = _why_untrusted(files, self.http_context.latest) is None
-        self._chain = files.certificate_chain()
+        self.http_context.latest = self.current.ssl_server
 
-    async def reload(self) -> None:
-        """Reload the TLS files for future connections.
+    @property
+    def expires_at(self) -> float:
+        """The expiry of the current certificate, in seconds since the Unix epoch."""
+        return self.current.expires_at
+
+    def outgoing(self, server_name: str | None = None) -> OutgoingTls:
+        """Return the source of credentials for one of the node's dialers."""
+        return NodeDialerTls(lambda: self.current, server_name)
+
+    async def replace(self, new: NodeCredentials) -> None:
+        """Serve and dial with credentials that have passed `check_renewal`.
 
         Raises:
-            BadTlsFiles: the new files are invalid. The old credentials stay in use.
-            CertificateNotReplaced: the gRPC port could not be switched, so the other ports were not switched either.
+            CertificateNotReplaced: the gRPC port could not be switched, so nothing else was switched either.
         """
-        if self._watched.have_changed():
-            self._unusable_until = 0.0
-        if time.monotonic() < self._unusable_until:
-            raise CertificateUnusable(self._unusable_reason)
-        files = self._files
-        certificate, http, expires_at = (
-            files.server_certificate(),
-            files.http_context(),
-            files.certificate_ends(),
-        )
-        # A change of the authorities alone always applies, because it may withdraw trust.
-        chain, distrust = files.certificate_chain(), _why_untrusted(files, http)
-        if distrust is not None and self._is_trusted and chain != self._chain:
-            raise BadTlsFiles(f"other nodes and clients would reject {files.cert}: {distrust}")
-        try:
-            await self.grpc.replace(certificate)
-        except CertificateUnusable as error:
-            self._unusable_reason, self._unusable_until = str(error), time.monotonic() + _UNUSABLE_SECONDS
-            raise
-        self.http_context.latest, self.expires_at = http, expires_at
-        self._chain, self._is_trusted = chain, distrust is None
-
-
-def _why_untrusted(files: TlsFiles, context: ssl.SSLContext) -> str | None:
-    """Return why a client that trusts `files.ca` would reject a server's certificate, whatever its names, or None."""
-    trusting = TlsFiles(files.ca).client_context()
-    trusting.check_hostname = False
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-    client = trusting.wrap_bio(to_client, to_server)
-    server = context.wrap_bio(to_server, to_client, server_side=True)
-    try:
-        for side in (
-            client,
-            server,
-            client,
-        ):  # the client gets the certificate in response to its first message
-            with suppress(ssl.SSLWantReadError):
-                side.do_handshake()
-    except ssl.SSLError as error:
-        return getattr(error, "verify_message", None) or str(error)
-    return None
+        await self.grpc.replace(new.grpc_server)
+        self.current, self.http_context.latest = new, new.ssl_server
 
 
 class _ReplaceableContext(ssl.SSLContext):

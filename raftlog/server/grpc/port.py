@@ -23,6 +23,7 @@ from raftlog.pb import admin_pb2, client_pb2, raft_pb2  # noqa: F401 - server re
 from raftlog.server.access.grpc_guard import GrpcGuard
 from raftlog.server.address import Address, why_not_bound
 from raftlog.server.admin_service import CALLS, Administration, OperatorService, answer_operator
+from raftlog.server.certificate_renewal import CertificateRenewal
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
@@ -66,14 +67,14 @@ class GrpcPort:
         """The listening address, with the actual port once `bind` has returned."""
         self.transport = GrpcTransport(
             WireIdentity(directory.node, cluster, context.boot, options.speaks),
-            tls=options.tls,
+            tls=context.outgoing_tls(),
             limits=limits,
             routes=options.routes,
             on_event=context.on_event,
         )
         self.bulk = GrpcBulk(
             self.transport.admission,
-            tls=options.tls,
+            tls=context.outgoing_tls(),
             limits=limits,
             routes=options.routes,
             fail=self.transport.fail,
@@ -81,6 +82,14 @@ class GrpcPort:
         self.direct: DirectPort | None = None
         self._guard = GrpcGuard(context.access)
         context.access.nodes = lambda: node_hosts(context.options, self.advertised, self.transport.hosts)
+        if self._tls is not None:
+            renewal = CertificateRenewal(
+                self._tls,
+                context.skipped_checks,
+                hosts=self._certified_hosts,
+                peers=lambda: self.transport.member_addresses,
+            )
+            context.files.add("certificates", self._tls.current.files.paths, renewal.reload)
         if context.access.path is not None:
             context.files.add("roles", (context.access.path,), self._reload_access)
         report = context.internal_errors.report
@@ -183,6 +192,16 @@ class GrpcPort:
 
     async def end_streams(self) -> None:
         await self.log.close()
+
+    def _certified_hosts(self) -> list[str]:
+        """Return the names that peers, joining nodes and a front end's clients expect in this node's certificate."""
+        cluster, front_end = self._options.initial or self._options.cluster, self._options.advertise_front_end
+        hosts = (
+            self.transport.certified_host(self.advertised),
+            None if cluster is None else cluster.shared_name,
+            None if front_end is None else front_end.host,
+        )
+        return list(dict.fromkeys(filter(None, hosts)))
 
     def _reload_access(self) -> None:
         access = self._context.access

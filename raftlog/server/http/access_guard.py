@@ -1,6 +1,8 @@
 """Authorizes HTTP requests by the caller's role and the request's Origin and Host headers."""
 
 import ipaddress
+import re
+from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
 from aiohttp import web
@@ -9,6 +11,9 @@ from raftlog.server.access import Access, AccessRole, Caller, Permit, identify_c
 from raftlog.server.http.routing import HttpRefused
 
 _READING = frozenset(("GET", "HEAD"))
+_KUBERNETES_NAME = re.compile(
+    r"(?P<pod>[^.]+\.)?(?P<service>[^.]+)(?P<namespace>\.[^.]+\.svc)(?P<domain>\..+)?"
+)
 
 
 class HttpGuard:
@@ -20,10 +25,26 @@ class HttpGuard:
     certainly its own.
     """
 
-    def __init__(self, access: Access, own_names: frozenset[str]) -> None:
-        """Create the guard. `own_names` are the port's host names; IP addresses and localhost are always accepted."""
+    def __init__(
+        self,
+        access: Access,
+        own_names: frozenset[str],
+        *,
+        is_certified: Callable[[str], bool] = lambda name: False,
+    ) -> None:
+        """Create the guard. IP addresses and localhost are always accepted as hosts.
+
+        Args:
+            access: the node's access policy.
+            own_names: the host names in the node's options.
+            is_certified: returns whether the node's current certificate has a host name.
+        """
         self._access = access
-        self._own_names = own_names
+        patterns = (
+            pattern for name in sorted(own_names) for pattern in _name_patterns(name.removesuffix("."))
+        )
+        self._own_names = re.compile("|".join((r"(.*\.)?localhost", *patterns)))
+        self._is_certified = is_certified
 
     def check(
         self, request: web.Request, role: AccessRole, *, takes_limited_roles: bool = False
@@ -47,7 +68,8 @@ class HttpGuard:
             raise HttpRefused(
                 421,
                 f"this node is not known as {request.host}: ask by its address, or start it with that name in "
-                "--advertise, or with --access. A proxy must send such a name as Host (nginx: proxy_set_header)",
+                "--advertise or in its certificate, or with --access. A proxy must send such a name as Host "
+                "(nginx: proxy_set_header)",
             )
         if is_cross_site:
             raise HttpRefused(403, "a page of another site sent this request")
@@ -63,12 +85,26 @@ class HttpGuard:
         return Permit(self._access, caller_of(request))
 
     def _is_own(self, host: str) -> bool:
-        name = urlsplit(f"//{host}").hostname or ""
+        name = (urlsplit(f"//{host}").hostname or "").removesuffix(".")
         try:
             ipaddress.ip_address(name)
         except ValueError:
-            return name == "localhost" or name.endswith(".localhost") or name in self._own_names
+            return bool(self._own_names.fullmatch(name)) or self._is_certified(name)
         return True
+
+
+def _name_patterns(name: str) -> Iterator[str]:
+    """Yield regular expressions for a host name, and for the other names that Compose or Kubernetes gives that host.
+
+    Nobody can register any of the other names. That rules out `SERVICE.NAMESPACE`, which may be `raftlog.dev`.
+    """
+    yield re.escape(name)
+    if "." not in name:
+        yield rf"[^.]+[-_]{re.escape(name)}[-_]\d+"  # a container of Compose: PROJECT-SERVICE-NUMBER
+    elif match := _KUBERNETES_NAME.fullmatch(name):
+        pod, service, namespace, domain = map(re.escape, match.groups(""))
+        yield service
+        yield rf"({pod})?{service}{namespace}({domain}|\.cluster\.local)?"
 
 
 def _same_origin(request: web.Request) -> bool:

@@ -66,6 +66,8 @@ class ServerMetrics:
     client_connections: int = 0
     max_client_connections: int = 0
     is_memory_low: bool = False
+    has_rejected_files: bool = False
+    """Whether the node does not use its changed certificates or access list."""
     disk_free: int | None = None
     """Free bytes on the data directory's file system."""
     disk_size: int | None = None
@@ -341,7 +343,7 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
         "1 while the node has this problem; `raftlog status` says more.",
         ("problem",),
         {(name,): holds for name, holds in server.node.problems.items()}
-        | {("memory_low",): server.is_memory_low}
+        | {("memory_low",): server.is_memory_low, ("reload_failed",): server.has_rejected_files}
         if server.node
         else {},
     )

@@ -27,7 +27,7 @@ from raftlog.transport.grpc_errors import (
 from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
 from raftlog.util.picklable_error import Portable
 
 SERVICE = "/raftlog.pb.Log/"
@@ -54,9 +54,13 @@ class GrpcDialer:
     """
 
     def __init__(
-        self, *, tls: TlsFiles | None = None, limits: TransportLimits | None = None, timeout: float = 3.0
+        self,
+        *,
+        tls: TlsFiles | OutgoingTls | None = None,
+        limits: TransportLimits | None = None,
+        timeout: float = 3.0,
     ) -> None:
-        self._tls = None if tls is None else DialerTls(tls)
+        self._tls = outgoing_tls(tls)
         self._limits = limits or TransportLimits()
         self._timeout = timeout
         self._links: list[DialedLink] = []

@@ -12,7 +12,7 @@ from raftlog.transport.address import host_of
 from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.direct import LENGTH, SWITCH, parse_offer, set_socket_options
 from raftlog.transport.limits import TransportLimits
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls
 
 _READ_BYTES = 64 << 10
 """More than a TLS record, so that no decrypted bytes stay behind, where `poll` would not see them."""
@@ -36,7 +36,7 @@ class SocketLink:
         self._received = bytearray()
 
     @classmethod
-    def connect(cls, address: str, offer: str, tls: DialerTls | None, limits: TransportLimits) -> Self:
+    def connect(cls, address: str, offer: str, tls: OutgoingTls | None, limits: TransportLimits) -> Self:
         """Open the direct connection that the node with the gRPC address `address` has offered.
 
         Raises:

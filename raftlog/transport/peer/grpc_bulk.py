@@ -31,7 +31,7 @@ from raftlog.transport.peer.codec import decode_fetch, decode_fetch_reply, encod
 from raftlog.transport.peer.handshake import Admission, StreamRefused
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import TlsFiles
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
 
 FETCH = "/raftlog.pb.Peer/Fetch"
 
@@ -49,7 +49,7 @@ class GrpcBulk:
         self,
         admission: Admission,
         *,
-        tls: TlsFiles | None = None,
+        tls: TlsFiles | OutgoingTls | None = None,
         limits: TransportLimits | None = None,
         routes: Mapping[str, str] | None = None,
         fail: Callable[[BaseException], None],
@@ -61,7 +61,7 @@ class GrpcBulk:
         """
         self._routes = dict(routes or {})
         self._admission = admission
-        self._tls = None if tls is None else DialerTls(tls)
+        self._tls = outgoing_tls(tls)
         self._limits = limits or TransportLimits()
         self._fail = fail
         self._throttle = Throttle(self._limits.bulk_rate)

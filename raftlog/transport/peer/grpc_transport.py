@@ -38,7 +38,7 @@ from raftlog.transport.peer.loss_detector import LossDetector
 from raftlog.transport.peer.port import Inbox
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import TlsFiles
-from raftlog.transport.tls_reload import DialerTls
+from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
 from raftlog.util.event_loop import LazyTimer, Wakeup
 
 DELIVER = "/raftlog.pb.Peer/Deliver"
@@ -72,7 +72,7 @@ class GrpcTransport:
         self,
         identity: WireIdentity,
         *,
-        tls: TlsFiles | None = None,
+        tls: TlsFiles | OutgoingTls | None = None,
         limits: TransportLimits | None = None,
         routes: Mapping[str, str] | None = None,
         on_event: OnEvent = ignore,
@@ -80,7 +80,7 @@ class GrpcTransport:
         """Create the transport. `routes` maps a peer's address to the address to dial instead."""
         self._limits = limits or TransportLimits()
         self._routes = dict(routes or {})
-        self._tls = None if tls is None else DialerTls(tls)
+        self._tls = outgoing_tls(tls)
         self._name = None if tls is None else tls.name_override
         self.admission = Admission(identity)
         """The rules for accepting peers, shared with the node's other peer services."""
@@ -95,6 +95,8 @@ class GrpcTransport:
         self._closed = False
         self.is_paced: Callable[[], bool] = lambda: False
         """Returns whether urgent lanes wait for receipts. All peers must support receipts by then."""
+        self.member_addresses: frozenset[str] = frozenset()
+        """The addresses at which this node dials the other members."""
         self.hosts: frozenset[str] = frozenset()
         """The host names that members' certificates must carry. This node replicates its log to their holders."""
 
@@ -131,8 +133,11 @@ class GrpcTransport:
         assert self._receiver.inbox is not None, "bind an inbox before the first connect"
         assert self.admission.identity.cluster != NO_CLUSTER, "join a cluster before the first connect"
         assert not self._closed, "the transport is closed"
+        self.member_addresses = frozenset(
+            self._routes.get(address, address) for peer, address in peers.items() if peer not in non_members
+        )
         self.hosts = frozenset(
-            self._certified_host(address) for peer, address in peers.items() if peer not in non_members
+            self.certified_host(address) for peer, address in peers.items() if peer not in non_members
         )
         other_peers = {peer: peers[peer] for peer in sorted(peers) if peer != self.admission.identity.node}
         # Incoming streams: admit the new peers, and end the streams of removed peers.
@@ -188,7 +193,7 @@ class GrpcTransport:
         if not self._closed:
             asyncio.get_running_loop().call_later(seconds, callback)
 
-    def _certified_host(self, address: str) -> str:
+    def certified_host(self, address: str) -> str:
         """Return the host name that the certificate of the member at `address` must carry."""
         return normalize_host(self._name) if self._name else host_of(self._routes.get(address, address))
 
@@ -272,7 +277,7 @@ class Sender:
         address: str,
         lane: Lane,
         admission: Admission,
-        tls: DialerTls | None,
+        tls: OutgoingTls | None,
         limits: TransportLimits,
         reporter: ConnectionLog,
         losses: LossDetector,

@@ -5,7 +5,7 @@ import shutil
 import ssl
 from contextlib import AsyncExitStack
 from urllib.error import HTTPError
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -161,3 +161,31 @@ async def test_the_http_port_reloads_certificates_too(tmp_path):
         with pytest.raises(OSError, match=r"closed|reset|alert|Broken pipe") as refused:
             await asyncio.to_thread(get, server, old)
         assert not isinstance(refused.value, HTTPError), "it was let in, as far as the roles"
+
+
+def fetch_metrics(server, directory):
+    """Request the metrics under a name that only the node's certificate has."""
+    request = Request(f"https://{server.http_address}/metrics", headers={"Host": "node"})
+    with urlopen(request, timeout=30, context=files(directory, "client").client_context()) as response:
+        return response.read().decode()
+
+
+@pytest.mark.medium
+async def test_nodes_that_get_another_authority_in_one_step_switch_together(tmp_path):
+    old, new, _ = make_certificate_folders(tmp_path)
+    folders = [shutil.copytree(old, tmp_path / name) for name in ("of-n1", "of-n2")]
+    first = LoggedServer(tmp_path / "n1", files(folders[0], "node"), http=HERE)
+    second = LoggedServer(tmp_path / "n2", files(folders[1], "node"))
+    async with first.server, second.server:
+        addresses = [str(node.server.address) for node in (first, second)]
+        async with Operator(files(old, "client")) as operator:
+            await initialise(operator, addresses, ClusterId(5))
+        shutil.copytree(new, folders[0], dirs_exist_ok=True)
+        await first.wait_for_line("certificates stay as they were")
+        metrics = await asyncio.to_thread(fetch_metrics, first.server, old)
+        assert 'raftlog_problem{problem="reload_failed"} 1' in metrics
+        async with first.server._context.operator() as operator:
+            assert (await operator.status(addresses[1])).cluster_id == 5
+        await replace_files([first, second], new, folders[1], "ca.pem", "node.pem", "node.key")
+        async with Operator(files(new, "client")) as operator:
+            assert [(await operator.status(address)).cluster_id for address in addresses] == [5, 5]

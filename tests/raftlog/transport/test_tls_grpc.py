@@ -2,9 +2,7 @@
 
 import asyncio
 import ssl
-import subprocess
 from contextlib import asynccontextmanager
-from dataclasses import replace
 
 import grpc.aio
 import pytest
@@ -14,8 +12,7 @@ from raftlog.transport import tls_grpc
 from raftlog.transport.grpc_options import server_options
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
-from raftlog.transport.tls_grpc import CertificateNotReplaced, CertificateUnusable, GrpcCertificate
-from tests.raftlog.transport.certificates import openssl
+from raftlog.transport.tls_grpc import CertificateNotReplaced, GrpcCertificate
 from tests.support.polling import until
 
 pytestmark = pytest.mark.real
@@ -101,23 +98,6 @@ async def test_without_room_for_the_pin_the_old_certificate_stays(files):
 
         await until(presents_old)
         assert certificate.pins_at_swaps == []
-
-
-@pytest.mark.parametrize("key_type", ["ed25519", "ed448"])
-async def test_a_key_that_grpc_cannot_use_does_not_break_the_port(files, tmp_path, key_type):
-    odd = replace(files, ca=tmp_path / "odd.pem", cert=tmp_path / "odd.pem", key=tmp_path / "odd.key")
-    command = [openssl(), "req", "-x509", "-newkey", key_type, "-nodes", "-keyout", odd.key, "-out", odd.cert]
-    command += ["-subj", "/CN=odd", "-addext", "subjectAltName=IP:127.0.0.1"]
-    await asyncio.to_thread(subprocess.run, command, check=True, capture_output=True)
-    async with serving(files) as (certificate, port):
-        try:
-            await certificate.replace(odd.server_certificate())
-            in_use = odd  # support varies among releases of gRPC
-        except CertificateUnusable:
-            in_use = files
-        assert await presented(in_use, port) == on_disk(in_use)
-        await certificate.replace(renew(files))
-        assert await presented(files, port) == on_disk(files)
 
 
 async def test_an_offer_expires_before_its_pin(files):

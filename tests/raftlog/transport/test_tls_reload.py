@@ -3,14 +3,13 @@
 import errno
 import ssl
 from contextlib import suppress
-from unittest.mock import AsyncMock
 
 import pytest
 
 from raftlog.admin.certificates import Authority
 from raftlog.transport import tls
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
-from raftlog.transport.tls_grpc import CertificateUnusable
+from raftlog.transport.tls_credentials import NodeCredentials
 from raftlog.transport.tls_reload import DialerTls, ServerTls
 
 
@@ -56,25 +55,6 @@ def test_a_dialer_tries_again_after_a_failed_reload(files, monkeypatch):
     assert dialer.credentials() is new
 
 
-async def test_unusable_files_are_tried_again_at_once_only_if_they_change(files, monkeypatch):
-    attempts = []
-
-    async def reject(certificate):
-        attempts.append(certificate)
-        raise CertificateUnusable("an odd key")
-
-    server_tls = ServerTls(files)
-    context = server_tls.http_context.latest
-    monkeypatch.setattr(server_tls.grpc, "replace", reject)
-    for expected_attempts in (1, 2):
-        Authority(files.ca.parent).certify_node("node", (), days=1)
-        for _ in range(2):
-            with pytest.raises(CertificateUnusable, match="an odd key"):
-                await server_tls.reload()
-        assert len(attempts) == expected_attempts
-    assert server_tls.http_context.latest is context
-
-
 def shake_hands(client_context, server_context, session=None):
     """Complete a handshake in memory, and return both ends."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -96,7 +76,7 @@ async def test_a_session_is_not_resumed_after_a_reload(files, monkeypatch):
     context.maximum_version = ssl.TLSVersion.TLSv1_2
     first, _open_end = shake_hands(context, server_tls.http_context)
     Authority(files.ca.parent).certify_node("node", (), days=1)
-    await server_tls.reload()
+    await server_tls.replace(NodeCredentials(files))
     second, _ = shake_hands(context, server_tls.http_context, first.session)
     assert not second.session_reused
     assert second.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(files.cert.read_text())
@@ -110,23 +90,3 @@ def test_a_server_name_that_is_not_ascii_prints_no_traceback(files):
     server = ServerTls(files).http_context.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True)
     with pytest.raises(ssl.SSLWantReadError):
         server.do_handshake()
-
-
-@pytest.mark.parametrize("mistake", ["a client's certificate", "another authority"])
-async def test_a_renewal_that_would_lock_everyone_out_is_not_used(files, tmp_path, monkeypatch, mistake):
-    server = ServerTls(files)
-    monkeypatch.setattr(server.grpc, "replace", AsyncMock())
-    if mistake == "another authority":
-        (folder := tmp_path / "other").mkdir()
-        Authority(folder).certify_node("wrong", (), days=1)
-    else:
-        Authority(folder := tmp_path).certify_client("wrong", days=1)
-    files.cert.write_bytes((folder / "wrong.pem").read_bytes())
-    files.key.write_bytes((folder / "wrong.key").read_bytes())
-    with pytest.raises(BadTlsFiles, match="would reject"):
-        await server.reload()
-    assert not server.grpc.replace.called
-    if mistake == "another authority":
-        files.ca.write_bytes((folder / "ca.pem").read_bytes())
-        await server.reload()
-        assert server.grpc.replace.called
