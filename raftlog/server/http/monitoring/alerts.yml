@@ -17,6 +17,20 @@ groups:
           summary: "{{ $labels.job }} has no leader and accepts no commands."
           description: "Bring back a majority of its {{ $value }} nodes: `raftlog status` names those that are missing."
 
+      - alert: RaftlogClusterGone
+        # Service discovery drops a pod without an address, so its series end instead of becoming 0. A job is
+        # remembered for a day. After that, the alert stays only if Prometheus has no cluster at all.
+        expr: >-
+          (group by (job) (last_over_time(up{job=~".*raftlog.*"}[1d]) or last_over_time(up{app="raftlog"}[1d]))
+          unless group by (job) (up{job=~".*raftlog.*"} or up{app="raftlog"}))
+          or on () (absent(up{job=~".*raftlog.*"} or up{app="raftlog"}) and absent({__name__=~"raftlog_.+"}))
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Prometheus finds no node of {{ or $labels.job \"any raftlog cluster\" }}."
+          description: "Check whether the pods are pending or deleted, and whether the scrape job still selects them."
+
       - alert: RaftlogMachineNoLeader
         # If no state machine has a leader, RaftlogNoLeader fires instead.
         expr: >-
@@ -34,8 +48,8 @@ groups:
         # The most hopeful node counts, since a node that is cut off misses all others. Other alerts name most causes.
         expr: >-
           min by (job) (raftlog_missing_replicas) > 0
-          unless on (job) up == 0
-          unless on (job) raftlog_problem{problem!~"quota_nearly_full|memory_low|check_skipped"} == 1
+          unless on (job) ALERTS{alertname="RaftlogNodeDown"}
+          unless on (job) raftlog_problem{problem!~"reload_failed|quota_nearly_full|memory_low|check_skipped"} == 1
           unless on (job) raftlog_quorum_connected == 0
           unless on (job) raftlog_follower_lag_entries > 1000
           unless on (job) raftlog_placement_short_groups > 0
@@ -43,7 +57,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} replicas of {{ $labels.job }} do not run, have not caught up or are out of reach, although all nodes respond."
+          summary: "{{ $value }} replicas of {{ $labels.job }} do not run, have not caught up or are out of reach."
           description: "`raftlog status` names them. Do not stop a node before `raftlog may-stop` allows it."
 
       - alert: RaftlogLeaderChanges
@@ -78,7 +92,14 @@ groups:
       # -- a node
 
       - alert: RaftlogNodeDown
-        expr: (up{job=~".*raftlog.*"} or up{app="raftlog"}) == 0
+        # A target that has vanished counts for an hour, unless the cluster does not miss it or has another target
+        # in its place. RaftlogReplicasMissing takes over after that.
+        expr: >-
+          (up{job=~".*raftlog.*"} or up{app="raftlog"}) == 0
+          or ((last_over_time(up{job=~".*raftlog.*"}[1h]) or last_over_time(up{app="raftlog"}[1h]))
+          unless on (job, instance) up
+          and on (job) count by (job) (up) < max_over_time(count by (job) (up)[1h:1m])
+          unless on (job) min by (job) (raftlog_missing_replicas) == 0)
         for: 1m
         labels:
           severity: warning
@@ -87,10 +108,10 @@ groups:
           description: "Restart the node, or replace it."
 
       - alert: RaftlogNodeCutOff
-        # While most nodes are down, the others are not to blame. All groups share their connections.
+        # While most nodes are down or gone, the others are not to blame. All groups share their connections.
         expr: >-
           raftlog_quorum_connected{group="0"} == 0
-          and on (job) count by (job) (up == 1) > 0.5 * count by (job) (up)
+          and on (job) count by (job) (up == 1) > 0.5 * max_over_time(count by (job) (up)[1h:1m])
         for: 1m
         labels:
           severity: warning

@@ -40,6 +40,42 @@ tests:
               summary: "raftlog has no leader and accepts no commands."
               description: "Bring back a majority of its 2 nodes: `raftlog status` names those that are missing."
 
+  - name: targets vanish, of a whole cluster, of a member, and of a node that was removed
+    interval: 1m
+    input_series:
+      - {series: 'up{job="all", app="raftlog", instance="n1"}', values: '1x2 stale'}
+      - {series: 'up{job="raftlog", instance="n1"}', values: '1x80'}
+      - {series: 'up{job="raftlog", instance="n2"}', values: '1x2 stale'}
+      - {series: 'raftlog_leader{job="raftlog", instance="n1"}', values: '1x80'}
+      - {series: 'raftlog_missing_replicas{job="raftlog", instance="n1"}', values: '0x2 1x77'}
+      - {series: 'up{job="raftlog-shrunk", instance="n1"}', values: '1x80'}
+      - {series: 'up{job="raftlog-shrunk", instance="n2"}', values: '1x2 stale'}
+      - {series: 'raftlog_leader{job="raftlog-shrunk", instance="n1"}', values: '1x80'}
+      - {series: 'raftlog_missing_replicas{job="raftlog-shrunk", instance="n1"}', values: '0x80'}
+    promql_expr_test:
+      - expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="RaftlogClusterGone", job="all"}', value: 1}
+          - {labels: '{alertname="RaftlogNodeDown", job="raftlog", instance="n2"}', value: 1}
+      - expr: count by (alertname) (ALERTS{alertstate="firing", job="raftlog"})
+        eval_time: 75m
+        exp_samples:
+          - {labels: '{alertname="RaftlogReplicasMissing"}', value: 1}
+
+  - name: there has never been a target
+    interval: 1m
+    input_series:
+      - {series: 'up{job="others", instance="n1"}', values: '1x5'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RaftlogClusterGone
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Prometheus finds no node of any raftlog cluster.
+              description: Check whether the pods are pending or deleted, and whether the scrape job still selects them.
+
   - name: a node is cut off
     interval: 15s
     input_series:
