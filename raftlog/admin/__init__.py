@@ -2,6 +2,7 @@
 
 - `client`: `Operator`, the client of the admin service (`raftlog.server.admin_service`).
 - `methods`: the table of admin methods. `port`: how requests reach a node, and the gRPC adapter.
+- `address_book`: which of a node's addresses works from this host.
 - `values`, `codec`: the requests and responses as plain values, and their protobuf encoding.
 - `json_calls`: call a state machine without importing its class.
 - `status`, `group_view`, `outages`: the status of a whole cluster, and its warnings.

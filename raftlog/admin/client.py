@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Self
 
 from raftlog.admin import methods
+from raftlog.admin.address_book import AddressBook
 from raftlog.admin.codec import StatusReply
 from raftlog.admin.methods import AdminMethod, Request, Response
 from raftlog.admin.port import Absent, AdminPort, Forbidden, GrpcAdminPort, Refused, Unreachable
@@ -47,6 +48,9 @@ _MAX_REDIRECTS = 4
 class Operator:
     """An admin client for any number of nodes.
 
+    If the address that a node advertises does not work from this host, its requests go to the address at which the
+    node has reported its status, such as a published port.
+
     Example:
         async with Operator() as operator:
             status = await operator.status("127.0.0.1:7001")
@@ -56,6 +60,9 @@ class Operator:
     def __init__(self, tls: TlsFiles | None = None, *, port: AdminPort | None = None) -> None:
         """Reach the nodes over gRPC with the credentials `tls`, or else through `port`, which the operator closes."""
         self._port = GrpcAdminPort(tls) if port is None else port
+        self._addresses = AddressBook(
+            lambda dialed, timeout: self._send(dialed, methods.STATUS, methods.NoArguments(), timeout)
+        )
 
     async def __aenter__(self) -> Self:
         require_asyncio("Operator", "run the `raftlog` command")
@@ -293,8 +300,23 @@ class Operator:
         timeout: float | None = None,
     ) -> Response:
         """Send one request of any admin method, and return the response. Raises Unreachable or Refused."""
+        timeout = method.timeout if timeout is None else timeout
+        dialed = await self._addresses.route(address, min(timeout, methods.STATUS.timeout))
+        response = await self._send(dialed, method, request, timeout)
+        if not self._addresses.leads_to(dialed, address):
+            raise Unreachable(address, f"{dialed} leads to another node now")
+        return response
+
+    async def _send(
+        self, dialed: str, method: AdminMethod[Request, Response], request: Request, timeout: float
+    ) -> Response:
         encoded = method.request.message(request).SerializeToString()
-        answer = await self._port.send(
-            address, method, encoded, method.timeout if timeout is None else timeout
-        )
-        return method.response.read(method.response.kind.FromString(answer))
+        try:
+            answer = await self._port.send(dialed, method, encoded, timeout)
+        except Unreachable:
+            self._addresses.record_silence(dialed)
+            raise
+        response = method.response.read(method.response.kind.FromString(answer))
+        if isinstance(response, StatusReply):
+            self._addresses.record_status(dialed, response)
+        return response

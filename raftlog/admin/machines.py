@@ -12,7 +12,7 @@ from raftlog.admin.status import describe_archive, known_archives
 from raftlog.admin.values import AddedMachine
 from raftlog.core.group_list import shard_name, why_invalid_attached_count, without_shard
 from raftlog.core.ids import GroupId
-from raftlog.core.membership import Member
+from raftlog.core.membership import Member, Membership
 from raftlog.core.split import is_layout_name, public_name
 from raftlog.machine.naming import MachineFlag, default_name
 
@@ -187,10 +187,11 @@ async def wait_for_archives(members: Members, name: str, *, timeout: float) -> l
     """Before a state machine is removed, wait until every archive has all that was acknowledged before this call.
 
     Archives without a running archiver are not waited for. Return a warning for each archive that is still behind,
-    and a warning if a node that stores the state machine is down.
+    and a warning if a node that stores the state machine is down. Raises like `Members.view`.
     """
     loop = asyncio.get_running_loop()
     begun = loop.time()
+    view = await members.wait_for_leader()  # silence must not look like a cluster without archives
     while True:
         asked_at = loop.time()
         archives = known_archives(await members.operator.statuses(members.known))
@@ -205,7 +206,7 @@ async def wait_for_archives(members: Members, name: str, *, timeout: float) -> l
         for archive in behind
     ]
     # Any replica may have acknowledged the last command, so an archiver needs the end of every replica's log.
-    if archives and (silent := await _silent_replicas(members, name)):
+    if archives and (silent := await _silent_replicas(members, view.membership, name)):
         warnings.append(
             f"{name} has replicas on nodes that do not respond ({', '.join(silent)}), so archives will report a gap "
             "just before the removal. To avoid the gap, start or remove those nodes first"
@@ -213,12 +214,8 @@ async def wait_for_archives(members: Members, name: str, *, timeout: float) -> l
     return warnings
 
 
-async def _silent_replicas(members: Members, name: str) -> list[str]:
+async def _silent_replicas(members: Members, membership: Membership, name: str) -> list[str]:
     """Return the names of the members that store a state machine and do not respond."""
-    try:
-        membership = (await members.view()).membership
-    except (Unreachable, Unled):
-        return []  # the removal itself reports a missing leader
     replies = await _replies(members)
     holders = {
         node
@@ -251,7 +248,10 @@ async def _check_on_all(
             case AddedMachine():
                 checked[node.name] = answer
             case Unreachable():
-                on_warning(f"{node.name} does not respond: it needs {flag.spec} too, once it is back")
+                on_warning(
+                    f"{node.name} does not respond, so its class was not checked: it needs the same {flag.spec}. "
+                    "If the node runs, repeat the command with a --node that reaches it"
+                )
             case Refused() if not isinstance(answer, Forbidden):
                 raise ChangeNotDone(
                     f"{node.name} cannot run the state machine, so nothing was changed: {answer}"
@@ -290,9 +290,13 @@ async def _wait_for_all(members: Members, is_done: Callable[[StatusReply], bool]
     """Wait until `is_done` is true for every running member. Return the names of those that time out, or ""."""
     deadline = asyncio.get_running_loop().time() + timeout
     while True:
-        running = (reply for reply in await _replies(members) if reply.groups and reply.groups[0].leader)
+        running = [reply for reply in await _replies(members) if reply.groups and reply.groups[0].leader]
         late = ", ".join(sorted(reply.name for reply in running if not is_done(reply)))
-        if not late or asyncio.get_running_loop().time() >= deadline:
+        if running and not late:
+            return ""
+        if asyncio.get_running_loop().time() >= deadline:
+            if not running:
+                raise ChangeUnknown("the change is committed, but no node confirms it: see `raftlog status`")
             return late
         await asyncio.sleep(_POLL_SECONDS)
 

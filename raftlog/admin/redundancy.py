@@ -372,7 +372,7 @@ async def wait_for_verdict(
     now = asyncio.get_running_loop().time
     deadline, members = now() + wait, list[str]()
     while True:
-        answers = await cluster_statuses(operator, list(dict.fromkeys([*addresses, *members])))
+        answers = await cluster_statuses(operator, addresses, members)
         verdict = Redundancy(answers).may_stop(*keys)
         is_denied = all(isinstance(answer, Forbidden) for answer in answers.values())
         if verdict.may_stop or verdict.is_permanent or is_denied or now() + _POLL_SECONDS > deadline:

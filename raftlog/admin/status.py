@@ -43,13 +43,21 @@ class StatusSource(Protocol):
         ...
 
 
-async def cluster_statuses(operator: StatusSource, addresses: Collection[str]) -> NodeStatuses:
-    """Request the status of these nodes, and then of all other members that their responses list."""
+async def cluster_statuses(
+    operator: StatusSource, addresses: Collection[str], former_members: Collection[str] = ()
+) -> NodeStatuses:
+    """Request the status of these nodes, and then of all other members that their responses list.
+
+    A caller that polls passes the members of its last poll too, because the given nodes may be replaced over time.
+    """
     answers = await operator.statuses(addresses)
     known = {member.client_address for group in _meta_group_statuses(answers) for member in group.members}
     # A node may be asked at another address than it advertises; its answer has the advertised one.
     answered = {answer.client_address for answer in answers.values() if isinstance(answer, StatusReply)}
-    return {**answers, **await operator.statuses(sorted(known - answered - set(addresses)))}
+    return {
+        **answers,
+        **await operator.statuses(sorted({*known, *former_members} - answered - set(addresses))),
+    }
 
 
 def member_addresses(answers: NodeStatuses) -> list[str]:
@@ -244,11 +252,12 @@ def release_of(node: StatusReply) -> str:
 def _wiped_members(answers: NodeStatuses, first: GroupView) -> Iterator[str]:
     """Yield advice for each member at whose address an empty node responds."""
     ids = {member.id for member in first.newest.members}
+    dialed = {answer.client_address: at for at, answer in answers.items() if isinstance(answer, StatusReply)}
     for member in first.newest.members:
-        node = answers.get(member.client_address)
+        node = answers.get(address := dialed.get(member.client_address, member.client_address))
         if isinstance(node, StatusReply) and not node.cluster_id and node.node_id not in ids:
             advice = (
-                f"unless it has --cluster, run `raftlog member replace {member.name} {member.client_address}`"
+                f"unless it has --cluster, run `raftlog member replace {member.name} {address}`"
                 if first.has_quorum
                 else "replacing it needs a leader; if a majority has lost its data, see `raftlog docs lost-quorum`"
             )

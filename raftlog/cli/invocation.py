@@ -358,6 +358,10 @@ def _store_on_invocation(ctx: click.Context, parameter: click.Parameter, value: 
     setattr(ctx.ensure_object(Invocation), parameter.name, value)
 
 
+def _add_nodes(ctx: click.Context, parameter: click.Parameter, nodes: tuple[Address, ...]) -> None:
+    ctx.ensure_object(Invocation).nodes += nodes
+
+
 def _invocation_option(*names: str, **settings: Any) -> Callable[[F], F]:
     """Declare a flag whose value is stored in the `Invocation` field of the same name, not passed to the command."""
     return click.option(*names, expose_value=False, callback=_store_on_invocation, **settings)
@@ -410,13 +414,21 @@ def nodes_argument(metavar: str, *, required: bool) -> Callable[[F], F]:
         nargs=-1,
         required=required,
         expose_value=False,
-        callback=_store_on_invocation,
+        callback=_add_nodes,
     )
 
 
 def node_arguments(function: F) -> F:
-    """Add addresses of nodes as optional arguments, and `--dir` to take them from a cluster's directory."""
-    return nodes_argument("[ADDR]...", required=False)(dir_option(function))
+    """Add addresses of nodes as optional arguments and as `--node`, and `--dir` to take them from a directory."""
+    flag = click.option(
+        "--node",
+        type=ADDRESS,
+        multiple=True,
+        expose_value=False,
+        callback=_add_nodes,
+        help="The same as an ADDR; may be repeated.",
+    )
+    return nodes_argument("[ADDR]...", required=False)(flag(dir_option(function)))
 
 
 def add_connection_flags(command: click.Command, *, calls_machine: bool = False) -> None:

@@ -129,6 +129,9 @@ class ReplicaPicker(AddressPicker):
     """Chooses the next address for a placed group: its replicas first, and then any node, which will redirect.
 
     Silent nodes come last, so that one dead host does not cost each of many shards a timeout.
+
+    Behind published ports or a tunnel, no redirect can be followed. The picker then tries each configured address, and
+    returns to the address that has served calls.
     """
 
     def __init__(
@@ -141,12 +144,19 @@ class ReplicaPicker(AddressPicker):
         )  # without members, the client is behind a proxy
         self._has_choice = len(replicas) > 1
         self._tried: set[str] = set()
-        self._current = ""
+        self._current = self._last_served = self._redirected_by = ""
+        self._has_served = False
+        """Whether the current node has served a call since it was dialed."""
+
+    def record_success(self) -> None:
+        self._last_served = self._current
+        self._has_served = True
+        super().record_success()
 
     def record_failure(self, *, full: bool = False) -> None:
         if not self._failures:
             self._tried.clear()
-        self._tried.add(self._current)
+        self._tried.update((self._current, self._redirected_by))
         super().record_failure(full=full)
 
     def set_members(self, members: Sequence[str], reached: str) -> None:
@@ -154,19 +164,34 @@ class ReplicaPicker(AddressPicker):
             self._members = self._cluster.members = tuple(members)  # nodes list the replicas first
 
     def avoids(self, address: str) -> bool:
+        if self._is_dead_end(address):
+            return False  # `next` skips this redirect, and moves on to another node
         return self._has_choice and self._cluster.is_silent(address)
 
     def next(self) -> tuple[str, float]:
+        is_behind_proxy = not self._cluster.members
+        self._redirected_by, has_served, self._has_served = "", self._has_served, False
+        if self._leader_hint is not None and self._is_dead_end(self._leader_hint):
+            self._leader_hint = None
+            self.record_failure()
         if self._leader_hint is not None:
+            if is_behind_proxy and not has_served:
+                self._redirected_by = self._current
             self._current = self._leader_hint
             return super().next()
-        known = dict.fromkeys((*self._members, *self._cluster.members, *self._configured))
+        first = (self._last_served,) if is_behind_proxy and self._last_served else self._members
+        known = dict.fromkeys((*first, *self._cluster.members, *self._configured))
         candidates = [address for address in known if not self.avoids(address)] or list(known)
         if self._tried.issuperset(candidates):
             self._tried.clear()
         address = next(address for address in candidates if address not in self._tried)
         self._current = address
         return address, 0.0 if self._failures < len(candidates) else self._next_delay()
+
+    def _is_dead_end(self, address: str) -> bool:
+        """Return whether a client behind a proxy has just failed to reach this advertised address."""
+        has_failed = self._failures > 0 and address in self._tried
+        return has_failed and not self._cluster.members and address not in self._configured
 
 
 def checked_target(target: object) -> tuple[str, ...] | Path:

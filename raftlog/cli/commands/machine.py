@@ -103,18 +103,26 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
     name to the first one. Name the state machine in requests that follow immediately.
     """
     flag = MachineFlag.parse(machine)
+    warnings: list[str] = []
+
+    def warn(text: str) -> None:
+        warnings.append(text)
+        print_note(text)
+
     with spinner("adding the state machine"):
         added = invocation.run(
             lambda operator, addresses: add_machine(
                 Members(operator, addresses),
                 flag,
                 timeout=invocation.timeout,
-                on_warning=print_note,
+                on_warning=warn,
                 shards=shards or 0,
                 replicas=replicas or 0,
             )
         )
     value = {"name": added.name, "group": added.group, "machine": added.machine}
+    if warnings:
+        value["warnings"] = warnings
     if shards:
         invocation.report({**value, "shards": shards}, f"{added.name} runs, with {shards} shards")
     else:

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 from rich.progress import MofNCompleteColumn, TimeRemainingColumn
 
-from raftlog.admin import Operator, StatusReply, Unreachable
+from raftlog.admin import Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, read_offline_node
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.salvage import (
@@ -207,7 +207,9 @@ async def _require_members_stopped(survivors: Survivors, tls: TlsFiles | None) -
         )
     # A node that requires TLS looks unreachable without the right flags, so also probe the port itself.
     silent = [address for address, answer in answers.items() if isinstance(answer, Unreachable)]
-    if listening := [places[address] for address in silent if await _accepts_connections(address)]:
+    listening = [places[address] for address in silent if await _accepts_connections(address)]
+    listening += [places[address] for address, answer in answers.items() if isinstance(answer, Refused)]
+    if listening:
         raise CommandFailed(
             f"something listens where {', '.join(listening)} was, and does not say who it is: it may be the old node, "
             "with TLS. Give the --tls- flags of the old cluster, or stop whatever is there. Nothing was written"

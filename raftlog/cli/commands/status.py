@@ -168,8 +168,8 @@ async def _watch(operator: Operator, addresses: list[str]) -> None:
     with Live(console=output_console(), auto_refresh=False) as live:
         members: list[str] = []
         while True:
-            answers = await cluster_statuses(operator, list(dict.fromkeys([*addresses, *members])))
-            members = member_addresses(answers) or members  # the given nodes may be replaced over time
+            answers = await cluster_statuses(operator, addresses, members)
+            members = member_addresses(answers) or members
             live.update(as_table(answers), refresh=True)
             await asyncio.sleep(_REFRESH_SECONDS)
 
