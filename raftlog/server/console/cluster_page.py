@@ -33,7 +33,6 @@ from raftlog.server.console.page import sentence
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.console.time_series import FINE_SECONDS
 from raftlog.server.http.routing import CALLER_ROLE, Handler, HttpRefused, Route, json_response
-from raftlog.transport.tls import BadTlsFiles
 from raftlog.util.stray_files import is_stray
 from raftlog.util.units import parse_duration
 
@@ -134,7 +133,7 @@ class ClusterPage:
             try:
                 async with self._poller.new_operator() as operator:
                     reply = await operator.transfer(leader_address, view.group, NodeId(int(target.node, 16)))
-            except (BadTlsFiles, Unreachable, Refused) as error:
+            except (Unreachable, Refused) as error:
                 raise HttpRefused(503, " ".join([*messages, _failure(error, view)])) from None
             if preferred := view.newest.preferred:  # there are several machines
                 suffix = (
@@ -156,7 +155,7 @@ class ClusterPage:
                     reply = await take_snapshot(
                         operator, target.address, view.group, stall_timeout=_SNAPSHOT_SECONDS
                     )
-            except (BadTlsFiles, Unreachable, Refused, NoSnapshot) as error:
+            except (Unreachable, Refused, NoSnapshot) as error:
                 raise HttpRefused(503, _failure(error, view)) from None
             machine_label = f"of {view.name} " if target.machine or len(views) > 1 else ""
             descriptions.append(f"{machine_label}at entry {reply.index}")

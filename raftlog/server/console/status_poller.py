@@ -4,11 +4,10 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from raftlog.admin import Operator, Refused, StatusReply
+from raftlog.admin import Operator, StatusReply
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.status import NodeStatuses, cluster_statuses
 from raftlog.server.console.time_series import SPACING, LoadHistory, NodeLoad, Sample
-from raftlog.transport.tls import BadTlsFiles
 
 _FRESH_SECONDS = 0.9
 """How long polled statuses are reused."""
@@ -54,10 +53,7 @@ class StatusPoller:
         await old_operator.__aexit__(None, None, None)
 
     async def _poll(self) -> NodeStatuses:
-        try:
-            statuses = await cluster_statuses(self._operator, [self.address])
-        except BadTlsFiles as error:  # for example while the files are being replaced
-            statuses = {self.address: Refused(str(error))}
+        statuses = await cluster_statuses(self._operator, [self.address])
         if not all(isinstance(status, StatusReply) for status in statuses.values()):
             await self.aclose()  # reconnect, in case the connections use outdated certificates
         return statuses
