@@ -105,6 +105,15 @@ class FollowsVersion(Protocol):
 
 
 @runtime_checkable
+class FollowsFeatureLevel(Protocol):
+    """A ready-made state machine that needs `Context.level` in released commands that take no context."""
+
+    def reach_feature_level(self, level: int) -> None:
+        """Behave as at this feature level from the current position in the log on."""
+        ...
+
+
+@runtime_checkable
 class KeepsTimes(Protocol):
     """A state machine that stores log times in order to measure durations."""
 

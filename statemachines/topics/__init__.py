@@ -3,7 +3,7 @@
 - `machine`: the state machine `Topics`. Start here. Its argument and result types are in `messages`.
 - `store`, `topic`, `partition`, `segments`, `append_buffer`: record storage, from the top down.
 - `batch`, `records`, `compression`: Kafka's record batch format.
-- `consumer_groups`, `transactions`, `link_state`, `ids`: the rest of the replicated state.
+- `producers`, `consumer_groups`, `transactions`, `link_state`, `ids`: the rest of the replicated state.
 - `fetch`, `isolation`: reading records. `compaction`: log compaction. `snapshot`: the snapshot format.
 - `settings`, `errors`, `roles`: topic configs, Kafka's error codes, and access control.
 - `kafka`: the front end that speaks Kafka's wire protocol.

@@ -72,7 +72,7 @@ class Code(IntEnum):
 
 
 class TopicsError(MachineError):
-    """`Topics` rejected a command or query, and its state is unchanged."""
+    """`Topics` rejected a command or query, and its topics, records and groups are unchanged."""
 
     code: int
     """The Kafka error code, a value of `Code`."""

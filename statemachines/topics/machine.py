@@ -37,6 +37,7 @@ from statemachines.topics.messages import (
 )
 from statemachines.topics.outboxes import Leader, Outbox, Outboxes, RecordGroupView, SavedOutboxes
 from statemachines.topics.partition import Partition
+from statemachines.topics.producers import PROVES_DUPLICATES_LEVEL, DeletedNames
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import (
     KAFKA_DEFAULTS_LEVEL,
@@ -133,6 +134,7 @@ class Topics(Machine):
         self._links = Links(self._topics)
         self._deleted = 0
         """The highest producer id that may have written to a topic that is now deleted."""
+        self._deleted_names: DeletedNames | None = None
         self._active_version = self.version
         """The version of this class that all nodes support, as of the entry being applied."""
 
@@ -168,9 +170,9 @@ class Topics(Machine):
         topic = self._topics[name] = Topic(settings, born)
         if is_spread:
             topic.logs = logs
-            self._outboxes.define(name, self._deleted)
+            self._outboxes.define(name, self._known_after(name))
         else:
-            self._add_partitions(topic, partitions, context)
+            self._add_partitions(name, partitions, context)
 
     @command(errors=[TopicsError])
     def extend(self, context: Context, name: str, partitions: int) -> None:
@@ -179,9 +181,9 @@ class Topics(Machine):
         topic = self._topics[name]
         if topic.logs:
             topic.logs = self._outboxes.deal(topic.logs, partitions - topic.count, self._offline_nodes())
-            self._outboxes.define(name, self._deleted)
+            self._outboxes.define(name, self._known_after(name))
         else:
-            self._add_partitions(topic, partitions - topic.count, context)
+            self._add_partitions(name, partitions - topic.count, context)
 
     @command(errors=[TopicsError])
     def configure(self, name: str, settings: dict[str, str | None]) -> None:
@@ -192,7 +194,7 @@ class Topics(Machine):
         changed = {**topic.settings, **settings}
         topic.settings = {key: value for key, value in changed.items() if value is not None}
         topic.apply_cleanup_policy()
-        self._outboxes.define(name, self._deleted)
+        self._outboxes.define(name, self._known_after(name))
 
     @command(errors=[TopicsError])
     def delete(self, name: str) -> None:
@@ -203,6 +205,9 @@ class Topics(Machine):
         for group in self._groups.values():
             group.offsets.pop(name, None)
         self._transactions.drop_topic(name)
+        if self._store.level >= PROVES_DUPLICATES_LEVEL:
+            self._deleted_names = self._deleted_names or DeletedNames(self._deleted)
+            self._deleted_names.add(name, self._deleted)
         if self._active_version >= 3:
             self._deleted = max([self._deleted, *writers])
 
@@ -275,7 +280,7 @@ class Topics(Machine):
         segment_ms = topic_state.segment_ms if self._active_version >= 2 else None
         head, end = check_batch(batch, transactions=self._active_version >= 3), log.end
         transaction = self._transactions.for_batch(head, topic, partition)
-        offset = log.append(batch, head, context.log_time, topic_state.segment_bytes, segment_ms)
+        offset = log.produce(context, batch, head, topic_state.segment_bytes, segment_ms)
         self._links.note_append(context.index)
         # A duplicate appends nothing. It may belong to an earlier transaction, so it must not begin a new one.
         if transaction is not None and log.end > end:
@@ -769,6 +774,7 @@ class Topics(Machine):
         brokers, transactions = list(self._brokers.values()), list(self._transactions.by_id.values())
         head = snapshot.Head(brokers, [], self._groups, transactions, self._deleted, self._links.saved())
         head.last_id, head.spread = self._ids.last, self._outboxes.saved()
+        head.deleted_names = self._deleted_names
         return snapshot.capture(head, self._topics)
 
     def state_parts(self, view: snapshot.View, detail: str) -> Iterable[tuple[str, Iterable[bytes]]]:
@@ -790,7 +796,7 @@ class Topics(Machine):
 
     def _restore(self, head: snapshot.Head, fill: snapshot.Fill) -> None:
         self._brokers = {broker.node: broker for broker in head.brokers}
-        self._groups, self._deleted = head.groups, head.deleted
+        self._groups, self._deleted, self._deleted_names = head.groups, head.deleted, head.deleted_names
         self._ids = IdSource(head.last_id)
         self._store.restore(head, fill, {})
         self._outboxes = Outboxes(
@@ -825,7 +831,7 @@ class Topics(Machine):
         """Skip the ids of a lost history, and fence the transactional producers and group members of the backup."""
         self._ids.begin_history(context)
         self._transactions.fence_all()
-        self._outboxes.begin_history(context.log_time, self._deleted)
+        self._outboxes.begin_history(context.log_time, self._known_after)
         # A member would commit offsets of lost records, and its group would skip the new records at these offsets.
         for group in self._groups.values():
             if group.members:
@@ -834,6 +840,9 @@ class Topics(Machine):
 
     def reach_version(self, version: int) -> None:
         self._active_version = version
+
+    def reach_feature_level(self, level: int) -> None:
+        self._store.level = level
 
     def snapshot_version(self, version: int) -> int:
         """Return the version to record in a snapshot. Older classes can read it, as they ignore unknown fields."""
@@ -858,10 +867,16 @@ class Topics(Machine):
             reason = f"all topics together have {MAX_PARTITIONS:,} partitions at most"
             raise TopicsError(Code.INVALID_PARTITIONS, reason)
 
-    def _add_partitions(self, topic: Topic, count: int, context: Context) -> None:
+    def _known_after(self, name: str) -> int:
+        """Return the highest producer id that may have written to a deleted topic of this name."""
+        deleted = self._deleted_names
+        return self._deleted if deleted is None or name in deleted.names else deleted.unlisted
+
+    def _add_partitions(self, name: str, count: int, context: Context) -> None:
+        topic = self._topics[name]
         # Producers often get their ids before the topic is created. Treat them as known to be new, so that their
         # first batches must start at sequence 0 and cannot overtake each other.
-        known_after = self._deleted if self._active_version >= 3 else context.identity
+        known_after = self._known_after(name) if self._active_version >= 3 else context.identity
         for number in range(topic.count, topic.count + count):
             topic.partitions[number] = Partition(self._store.folder, known_after)
         topic.apply_cleanup_policy()

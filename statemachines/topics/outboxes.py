@@ -3,7 +3,7 @@
 import heapq
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from itertools import chain, dropwhile, islice
 from operator import attrgetter
 
@@ -202,13 +202,13 @@ class Outboxes:
         for outbox in self.by_log.values():
             outbox.issue(Checkpoint(checkpoint.id))
 
-    def begin_history(self, log_time: int, known_after: int) -> None:
+    def begin_history(self, log_time: int, known_after: Callable[[str], int]) -> None:
         """Send the whole catalog again after a restore, and forget the leaders, whose terms may be lower now."""
         for log, outbox in self.by_log.items():
             outbox.leader, outbox.is_restoring = Leader(), True
             self._reset(log, log_time)
         for name in self._topics:
-            self.define(name, known_after)
+            self.define(name, known_after(name))
 
     def _reset(self, log: int, floor: int) -> None:
         outbox = self.by_log[log]

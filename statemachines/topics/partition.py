@@ -11,34 +11,13 @@ from operator import attrgetter
 
 import msgspec
 
+from raftlog import Context
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import Batch, with_offset
-from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.isolation import Aborted
+from statemachines.topics.producers import Producer, Producers, are_legacy
 from statemachines.topics.records import offset_at
 from statemachines.topics.segments import Extent, Segment
-
-_DUPLICATE_WINDOW = 5
-"""The number of recent batches per producer that are recognized as duplicates: Kafka's in-flight limit."""
-_MAX_PRODUCERS = 1_000
-"""The maximum number of producers that a partition tracks. The least recently active is evicted first."""
-_SEQUENCE_RANGE = 1 << 31
-
-
-class Sent(msgspec.Struct, frozen=True, array_like=True):
-    """The sequence range and base offset of a batch that an idempotent producer has appended."""
-
-    first: int
-    """The sequence number of the batch's first record."""
-    last: int
-    offset: int
-
-
-class Producer(msgspec.Struct, frozen=True, array_like=True):
-    """The epoch and the most recent batches of an idempotent producer in one partition."""
-
-    epoch: int
-    sent: tuple[Sent, ...]
 
 
 class SegmentState(msgspec.Struct, frozen=True, array_like=True):
@@ -79,6 +58,13 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
         aborted = _ended_from(self.aborted, last[0].base if last else self.end)
         return msgspec.structs.replace(self, segments=last, compacted=Compacted(), aborted=aborted)
 
+    def encodable(self) -> "PartitionState":
+        """Return the state without the fields that legacy producers lack, since replicas compare the encoded bytes."""
+        if not are_legacy(self.producers):
+            return self
+        producers = {id: (producer.epoch, producer.sent) for id, producer in self.producers.items()}
+        return msgspec.structs.replace(self, producers=producers)
+
 
 class Partition:
     """An ordered log of record batches, stored in segments.
@@ -108,10 +94,7 @@ class Partition:
         """The first offset of each open transaction, by producer id, in offset order."""
         self._folder = folder
         self._segments: list[Segment] = []
-        self._producers: dict[int, Producer] = {}
-        """The idempotent producers by id, least recently active first."""
-        self._known_after = known_after
-        """The highest producer id whose state may be lost. An unknown higher id has never written here."""
+        self._producers = Producers(known_after, {})
 
     @property
     def size(self) -> int:
@@ -126,33 +109,40 @@ class Partition:
     @property
     def max_producer_id(self) -> int:
         """An upper bound for the ids of all producers that have written to the partition."""
-        return max(self._known_after, *self._producers, 0)
+        return max(self._producers.known_after, *self._producers.by_id, 0)
 
     def open_since(self, producer: int) -> int | None:
         """Return the first offset of the producer's open transaction in this partition, or None."""
         return self._open.get(producer)
 
     def producers(self) -> dict[int, Producer]:
-        """Return a copy of the idempotent producers' state, by producer id."""
-        return dict(self._producers)
+        """Return the state of the idempotent producers that have appended a batch, by producer id."""
+        return {id: producer for id, producer in self._producers.by_id.items() if producer.sent}
 
-    def append(
-        self, data: bytes, batch: Batch, log_time: int, segment_bytes: int, segment_ms: int | None = None
+    def produce(
+        self, context: Context, data: bytes, batch: Batch, segment_bytes: int, segment_ms: int | None
     ) -> int:
-        """Append a batch and return its base offset. For a duplicate, return the original offset instead.
-
-        A new segment is rolled when the active segment would exceed `segment_bytes`, or is older than `segment_ms`
-        (None disables the age limit).
+        """Append a producer's batch and return its base offset. For a duplicate, return the original offset instead.
 
         Raises:
             TopicsError: the batch is out of sequence, or its producer is fenced.
         """
-        if batch.producer >= 0 and not batch.is_marker:
-            original_offset = self._find_duplicate(batch)
+        if batch.producer >= 0:
+            original_offset = self._producers.admit(batch, self.end, context.log_time, context.level)
             if original_offset is not None:
                 return original_offset
             if batch.is_transactional:
                 self._open.setdefault(batch.producer, self.end)
+        return self.append(data, batch, context.log_time, segment_bytes, segment_ms)
+
+    def append(
+        self, data: bytes, batch: Batch, log_time: int, segment_bytes: int, segment_ms: int | None
+    ) -> int:
+        """Append a marker or an admitted batch, and return its base offset.
+
+        A new segment is rolled when the active segment would exceed `segment_bytes`, or is older than `segment_ms`
+        (None disables the age limit).
+        """
         offset = self.end
         segment = self._segments[-1] if self._segments else None
         if (
@@ -219,6 +209,7 @@ class Partition:
 
     def shift_times(self, gap: int) -> None:
         """Shift the segments' log times by `gap`, so that a new leader with a wrong clock cannot expire all records."""
+        self._producers.shift_times(gap)
         for segment in self._segments:
             segment.written += gap
             segment.begun += gap if segment.begun else 0
@@ -300,13 +291,13 @@ class Partition:
             SegmentState(segment.base, segment.size, segment.written, segment.begun)
             for segment in self._segments
         ]
-        fields = self.start, self.end, self._known_after, self.producers()
+        fields = self.start, self.end, self._producers.known_after, dict(self._producers.by_id)
         return PartitionState(*fields, states, self.compacted, dict(self._open), list(self.aborted)), extents
 
     def restore(self, state: PartitionState, fill: Callable[[Segment, int], None]) -> None:
         """Load a captured state. `fill(segment, size)` reads a segment's content from the snapshot."""
-        self.start, self.end, self._known_after = state.start, state.end, state.known_after
-        self._producers, self.compacted = state.producers, state.compacted
+        self.start, self.end, self.compacted = state.start, state.end, state.compacted
+        self._producers = Producers(state.known_after, state.producers)
         self._open, self.aborted = state.open, state.aborted
         for saved in state.segments:
             segment = Segment(saved.base, self._folder)
@@ -319,46 +310,6 @@ class Partition:
         if self.stable == self.end:
             return self._segments
         return self._segments[: max(bisect_right(self._segments, self.stable, key=attrgetter("base")) - 1, 0)]
-
-    def _find_duplicate(self, batch: Batch) -> int | None:
-        """Return the original offset of a duplicate batch. For a new batch, record its sequence and return None.
-
-        Raises:
-            TopicsError: the producer is fenced, the batch is out of order, or its original offset is no longer
-                known.
-        """
-        producer = self._producers.get(batch.producer)
-        first, last = batch.sequence, (batch.sequence + batch.records - 1) % _SEQUENCE_RANGE
-        sent: tuple[Sent, ...] = ()
-        if producer is not None and batch.epoch < producer.epoch:
-            raise TopicsError(Code.INVALID_PRODUCER_EPOCH, "another producer has taken over this one's id")
-        # Work out which sequence number is expected. A new epoch or a new producer starts at 0.
-        if producer is not None and batch.epoch == producer.epoch:
-            sent, expected = producer.sent, (producer.sent[-1].last + 1) % _SEQUENCE_RANGE
-        elif producer is not None or batch.producer > self._known_after:
-            expected = 0
-        else:  # the producer may have been evicted, or have written to a deleted topic of this name
-            expected = first
-        if first != expected:
-            for earlier in sent:
-                if (earlier.first, earlier.last) == (first, last):
-                    return earlier.offset
-            # Clients treat this error as success, so use it only when the window is full. With fewer known batches,
-            # this batch was never appended: a later batch overtook it.
-            if len(sent) == _DUPLICATE_WINDOW and (expected - first) % _SEQUENCE_RANGE < _SEQUENCE_RANGE // 2:
-                raise TopicsError(Code.DUPLICATE_SEQUENCE_NUMBER, "the batch was appended long ago")
-            reason = f"the batch has the sequence {first}, and {expected} is due"
-            raise TopicsError(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, reason)
-        # Reinsert the producer to keep the dict in order of last activity.
-        self._producers.pop(batch.producer, None)
-        self._producers[batch.producer] = Producer(
-            batch.epoch, (*sent[1 - _DUPLICATE_WINDOW :], Sent(first, last, self.end))
-        )
-        if len(self._producers) > _MAX_PRODUCERS:
-            forgotten = next(iter(self._producers))
-            del self._producers[forgotten]
-            self._known_after = max(self._known_after, forgotten)
-        return None
 
 
 def _ended_from(aborted: list[Aborted], offset: int) -> list[Aborted]:

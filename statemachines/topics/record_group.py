@@ -106,7 +106,7 @@ class RecordGroup(Machine):
             )
         if not head.is_transactional and head.producer in self._inbox.admitted:
             raise TopicsError(Code.INVALID_TXN_STATE, "this producer writes in transactions")
-        return log.append(batch, head, context.log_time, known.segment_bytes, known.segment_ms)
+        return log.produce(context, batch, head, known.segment_bytes, known.segment_ms)
 
     @command(errors=[TopicsError])
     def delete_records(self, topic: str, partition: int, before: int) -> int:
@@ -235,6 +235,9 @@ class RecordGroup(Machine):
 
     def shift_times(self, gap: int) -> None:
         self._store.shift_times(gap)
+
+    def reach_feature_level(self, level: int) -> None:
+        self._store.level = level
 
     # -- helpers
 

@@ -17,11 +17,13 @@ from statemachines.topics.link_state import SavedLinks
 from statemachines.topics.messages import Broker
 from statemachines.topics.outboxes import SavedOutboxes
 from statemachines.topics.partition import PartitionState
+from statemachines.topics.producers import DeletedNames
 from statemachines.topics.segments import Extent, Segment
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import Transaction
 
 _CHUNK_BYTES = 1 << 20
+_MIN_HEAD_FIELDS = 7
 
 
 class Head(msgspec.Struct, array_like=True):
@@ -41,6 +43,7 @@ class Head(msgspec.Struct, array_like=True):
     """The counter of the `IdSource`."""
     spread: SavedOutboxes | Inbox | None = None
     """The further state of a home that has record groups, or of a record group."""
+    deleted_names: DeletedNames | None = None
 
 
 View: TypeAlias = tuple[bytes, list[tuple[Segment, Extent]]]
@@ -123,7 +126,7 @@ def _common_records(
     Of a compacted partition, only the active segment is included.
     """
     for state in partitions:
-        yield msgspec.msgpack.encode(state.common())
+        yield msgspec.msgpack.encode(state.common().encodable())
         own = list(islice(segments, len(state.segments)))
         for segment, extent in own if state.compacted is None else own[-1:]:
             yield from segment.pieces(extent)
@@ -163,8 +166,11 @@ def _with_length(content: bytes) -> Iterator[bytes]:
 
 def _encode(head: Head) -> bytes:
     """Omit the last fields if they are unused: replicas compare these bytes, and earlier releases lack those fields."""
-    fields = msgspec.structs.astuple(head)
-    return msgspec.msgpack.encode(fields if head.spread else fields[:-1] if head.last_id else fields[:-2])
+    topics = [(name, settings, [part.encodable() for part in parts]) for name, settings, parts in head.topics]
+    fields = msgspec.structs.astuple(msgspec.structs.replace(head, topics=topics))
+    while len(fields) > _MIN_HEAD_FIELDS and not fields[-1]:
+        fields = fields[:-1]
+    return msgspec.msgpack.encode(fields)
 
 
 def _decode(head: bytes) -> Head:

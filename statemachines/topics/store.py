@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from itertools import chain
 from operator import itemgetter
 
+from raftlog import Context
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.compaction import CompactionProcess
@@ -22,6 +23,8 @@ class TopicStore:
         """`has_catalog` means that a topic which is missing here does not exist."""
         self.topics: dict[str, Topic] = {}
         self.folder: RecordFolder | None = None
+        self.level = Context().level
+        """The feature level as of the entry being applied."""
         self._has_catalog = has_catalog
         self._compacting: CompactionProcess | None = None
 

@@ -551,7 +551,7 @@ class Applier:
             self._runner.seal = msgspec.structs.replace(seal, command_version=versions.command_version)
             versions = Versions(versions.level, self.versions.command_version)
         previous, self.versions = self.versions, versions
-        self._runner.context.level = versions.level
+        self._runner.set_level(versions.level)
         if versions.command_version == previous.command_version:
             return
         self._migrating = True

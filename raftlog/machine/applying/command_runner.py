@@ -27,6 +27,7 @@ from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import (
     BindsToSessions,
     ExplainsCommands,
+    FollowsFeatureLevel,
     HasCheckpoints,
     LogClock,
     ReadsLogClock,
@@ -166,6 +167,13 @@ class CommandRunner:
         self.context = Context(
             group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind
         )
+        self.set_level(level)
+
+    def set_level(self, level: int) -> None:
+        """Run the following commands at this feature level."""
+        self.context.level = level
+        if isinstance(self.machine, FollowsFeatureLevel):
+            self.machine.reach_feature_level(level)
 
     def run(self, index: Index, deadline: Micros | None) -> bool:
         """Run commands until the entry ends or the deadline passes, and return whether the entry is complete."""

@@ -53,8 +53,7 @@ def test_reads_return_whole_batches_from_the_offset_on(topics, monkeypatch):
     assert read_part(topics, end + 1).code == Code.OFFSET_OUT_OF_RANGE
 
 
-def test_a_forgotten_producer_can_continue(topics):
-    """Many others have written since: whether it has sent the batch before is not known any more."""
+def test_a_producer_can_continue_after_many_others(topics):
     first = 1 << 20
 
     def send(producer, sequence):
@@ -62,6 +61,7 @@ def test_a_forgotten_producer_can_continue(topics):
 
     for producer in range(first, first + 1_002):
         send(producer, 0)
+    assert send(first, 0) == 0, "its retry is still recognized"
     assert send(first, 1) == 1_002
     assert refused(send, first + 5_000, 1) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER, "a new one begins with 0"
 
@@ -92,14 +92,22 @@ def test_a_batch_that_was_overtaken_is_never_acknowledged(topics):
     assert [send(0), send(1)] == [0, 1]
     topics.delete("u")
     topics.create(Context(index=10), "u", 1, {})
+    assert refused(send, 3) == Code.NOT_ENOUGH_REPLICAS
     assert send(3) == 0, "it goes on from where it was in the topic before"
-    assert refused(send, 2) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert [send(each) for each in range(4, 10)] == list(range(1, 7))
+    assert refused(send, 2) == Code.INVALID_RECORD
+    assert refused(send, 3) == Code.DUPLICATE_SEQUENCE_NUMBER
 
 
 def test_sequence_numbers_wrap_around(topics):
-    topics._topics["t"].partitions[0]._known_after = 1
-    topics.append(Context(), "t", 0, batch(b"a", b"b", producer=1, sequence=(1 << 31) - 2))
-    assert topics.append(Context(), "t", 0, batch(b"c", producer=1, sequence=0)) == 2
+    def send(sequence):
+        return topics.append(Context(), "t", 0, batch(b"a", b"b", producer=1, sequence=sequence % (1 << 31)))
+
+    topics._topics["t"].partitions[0]._producers.known_after = 1
+    assert refused(send, -2) == Code.NOT_ENOUGH_REPLICAS
+    assert [send(each) for each in range(-2, 12, 2)] == list(range(0, 14, 2))
+    assert refused(send, -2) == Code.DUPLICATE_SEQUENCE_NUMBER
+    assert refused(send, -4) == Code.INVALID_RECORD
 
 
 def test_invalid_batches_are_refused(topics):
