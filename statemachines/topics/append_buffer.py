@@ -91,6 +91,22 @@ class AppendBuffer:
         copy.write([last.read(0, self.size % FILE_BYTES, nonblocking=False)], 0)
         self._files[-1] = copy
 
+    def with_head(self, head: bytes, end: int) -> "AppendBuffer":
+        """Return a buffer that has `head` in place of the bytes before `end`. Do not append to this buffer afterwards.
+
+        `end - len(head)` must be the start of a file, so that the later files can be reused without a copy.
+
+        Raises:
+            LocalFailure: a file could not be created or written.
+        """
+        assert file_start(end - len(head)) == end - len(head), "the head must begin where a file begins"
+        copied = self.size if self._folder is None else end + -end % FILE_BYTES
+        buffer = AppendBuffer(self._folder)
+        buffer.append([head, self.read(end, copied - end)])
+        buffer._files += self._files[copied // FILE_BYTES :]
+        buffer.size = len(head) + self.size - end
+        return buffer
+
     def read(self, at: int, max_bytes: int, *, nonblocking: bool = False) -> bytes:
         """Return up to `max_bytes` bytes from position `at`.
 
@@ -145,6 +161,11 @@ class AppendBuffer:
             else:
                 self._files.append(_File(self._folder, piece))
                 self.size += len(piece)
+
+
+def file_start(position: int) -> int:
+    """Return the position in a buffer at which the file that contains `position` begins."""
+    return position - position % FILE_BYTES
 
 
 @cache

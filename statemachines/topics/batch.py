@@ -127,6 +127,12 @@ def encode_marker(producer: int, epoch: int, time: int, *, commit: bool) -> byte
     return with_records(head, record, horizon=False)
 
 
+def encode_padding(size: int) -> bytes:
+    """Build `size` bytes that stand for erased batches: a control batch before offset 0, which no read returns."""
+    head = Batch(-1, 0, _CONTROL, 0, -1, -1, -1, -1, -1, 0)
+    return with_records(head, bytes(size - HEADER_BYTES), horizon=False)
+
+
 def with_records(batch: Batch, content: bytes, *, horizon: bool) -> bytes:
     """Encode a batch from a header and its records, with a new length and checksum.
 

@@ -19,6 +19,8 @@ from statemachines.topics.producers import Producer, Producers, are_legacy
 from statemachines.topics.records import offset_at
 from statemachines.topics.segments import Extent, Segment
 
+_REMNANT = -1
+
 
 class SegmentState(msgspec.Struct, frozen=True, array_like=True):
     """The metadata of a segment in a snapshot."""
@@ -27,6 +29,11 @@ class SegmentState(msgspec.Struct, frozen=True, array_like=True):
     size: int
     written: int
     begun: int = 0
+    """`Segment.begun`, or `_REMNANT`."""
+
+    @property
+    def is_remnant(self) -> bool:
+        return self.begun == _REMNANT
 
 
 class Compacted(msgspec.Struct, frozen=True, array_like=True):
@@ -51,10 +58,14 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
     aborted: list[Aborted] = []
 
     def common(self) -> "PartitionState":
-        """Return the state that is identical on all replicas, leaving out whatever compaction changes."""
+        """Return the state that is identical on all replicas, leaving out whatever compaction and codecs change."""
+        segments = [
+            SegmentState(self.start, 0, segment.written, _REMNANT) if segment.is_remnant else segment
+            for segment in self.segments
+        ]
         if self.compacted is None:
-            return self
-        last = self.segments[-1:]
+            return msgspec.structs.replace(self, segments=segments)
+        last = segments[-1:]
         aborted = _ended_from(self.aborted, last[0].base if last else self.end)
         return msgspec.structs.replace(self, segments=last, compacted=Compacted(), aborted=aborted)
 
@@ -74,7 +85,8 @@ class Partition:
     - Only the last (active) segment is appended to.
 
     Each replica compacts on its own schedule. So once compaction is enabled, only the active segment is identical
-    on all replicas, and no command may depend on the other segments or on `aborted`.
+    on all replicas, and no command may depend on the other segments or on `aborted`. No command may depend on the
+    content of a remnant (`Segment.is_remnant`) either. Only the first segment can be a remnant.
     """
 
     def __init__(self, folder: RecordFolder | None, known_after: int) -> None:
@@ -147,6 +159,7 @@ class Partition:
         segment = self._segments[-1] if self._segments else None
         if (
             segment is None
+            or segment.is_remnant
             or segment.size + batch.size > max(segment_bytes, batch.size)
             or (segment_ms is not None and 0 < segment.begun < log_time - segment_ms * 1000)
         ):
@@ -187,10 +200,10 @@ class Partition:
             max((segment.max_timestamp for segment in self._segments), default=0)
         ):
             return offset_and_time
-        # The record with that time was deleted, and its segment is still here.
-        return self.offset_for_time(
-            max((segment.max_timestamp_from(self.start) for segment in self._segments), default=0)
-        )
+        # The record with that time was deleted. Only a remnant and the next segment can still count such a record.
+        times = [segment.max_timestamp_from(self.start) for segment in self._segments[:2]]
+        times += [segment.max_timestamp for segment in self._segments[2:]]
+        return self.offset_for_time(max(times, default=0))
 
     def count_expired(self, before: int, max_bytes: int) -> int:
         """Return how many of the oldest segments exceed the retention time or the retention size.
@@ -199,12 +212,14 @@ class Partition:
         active segment. Segments from the first open transaction on never expire.
         """
         size, count = self.size, 0
-        for segment in self._stable_segments():
+        for at, segment in enumerate(self._stable_segments()):
             size -= segment.size
+            if segment.is_remnant and segment.written >= before:
+                continue  # a remnant goes with the next segment, whose size may be mostly padding
             too_large = 0 <= max_bytes <= size and segment is not self._segments[-1]
             if segment.written >= before and not too_large:
                 break
-            count += 1
+            count = at + 1
         return count
 
     def shift_times(self, gap: int) -> None:
@@ -231,6 +246,11 @@ class Partition:
         ends = [segment.base for segment in self._segments[1:]] + [self.end]
         del self._segments[: bisect_right(ends, self.start)]
         self.aborted = _ended_from(self.aborted, self.start)
+
+    def erase_trimmed(self) -> None:
+        """Remove the bytes of the records before the start offset, so that no later snapshot contains them."""
+        if self._segments and self._segments[0].base < self.start:
+            self._segments[:1] = self._segments[0].erased_before(self.start)
 
     def dirty_ratio(self, now: int, until: int | None = None) -> float:
         """Return the uncompacted fraction of the compactable bytes, or 1 if expired tombstones await removal."""
@@ -272,6 +292,7 @@ class Partition:
         segment = Segment(old[0].base, self._folder)
         segment.fill(pieces)
         segment.written = max(source.written for source in old)
+        segment.is_remnant = old[-1].is_remnant
         return segment
 
     def replace(self, old: Sequence[Segment], new: Sequence[Segment], compacted: Compacted) -> None:
@@ -288,7 +309,9 @@ class Partition:
             for segment in self._segments
         ]
         states = [
-            SegmentState(segment.base, segment.size, segment.written, segment.begun)
+            SegmentState(
+                segment.base, segment.size, segment.written, _REMNANT if segment.is_remnant else segment.begun
+            )
             for segment in self._segments
         ]
         fields = self.start, self.end, self._producers.known_after, dict(self._producers.by_id)
@@ -302,7 +325,8 @@ class Partition:
         for saved in state.segments:
             segment = Segment(saved.base, self._folder)
             fill(segment, saved.size)
-            segment.written, segment.begun = saved.written, saved.begun
+            segment.written, segment.is_remnant = saved.written, saved.is_remnant
+            segment.begun = 0 if saved.is_remnant else saved.begun
             self._segments.append(segment)
 
     def _stable_segments(self) -> list[Segment]:

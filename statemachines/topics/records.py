@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from statemachines.topics.batch import HEADER_BYTES, Batch, check_batch, with_records
-from statemachines.topics.compression import NoCodec, TooLarge, Unreadable, decompress
+from statemachines.topics.compression import NoCodec, TooLarge, Unreadable, compress, decompress
 from statemachines.topics.errors import Code, TopicsError
 
 _MAX_VARINT_SHIFT = 63
@@ -164,6 +164,27 @@ def with_time(data: bytes, record: Record, time: int) -> bytes:
     body = read_varint(data, record.start)[1]
     content = data[body : body + 1] + encode_varint(time) + data[record.after_time : record.end]
     return encode_varint(len(content)) + content
+
+
+def without_records_before(data: bytes, batch: Batch, start: int) -> bytes:
+    """Return a batch with only its records from offset `start` on, or b"" if there is no such record.
+
+    Raises:
+        Unreadable, NoCodec, Malformed: the batch cannot be decoded.
+    """
+    content = decompress(batch.codec, data[HEADER_BYTES:])
+    kept, count = bytearray(), 0
+    for record in records(content, batch.records):
+        if batch.offset + record.offset_delta >= start:
+            kept += content[record.start : record.end]
+            count += 1
+    if not count:
+        return b""
+    return with_records(
+        batch._replace(records=count),
+        compress(batch.codec, bytes(kept)),
+        horizon=batch.delete_horizon is not None,
+    )
 
 
 def offset_at(data: bytes, batch: Batch, time: int, start: int) -> tuple[int, int] | None:

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from raftlog import SharedFile
-from statemachines.topics.append_buffer import AppendBuffer, RecordFolder
-from statemachines.topics.batch import Batch, batches
-from statemachines.topics.records import max_time_from
+from raftlog import LocalFailure, SharedFile
+from statemachines.topics.append_buffer import AppendBuffer, RecordFolder, file_start
+from statemachines.topics.batch import HEADER_BYTES, Batch, batches, encode_padding
+from statemachines.topics.compression import NoCodec, Unreadable
+from statemachines.topics.records import Malformed, max_time_from, without_records_before
 
 _INDEX_STEP = 32 << 10
 """The minimum number of bytes between two index entries."""
@@ -47,11 +48,17 @@ class Segment:
         """Create an empty segment that starts at offset `base`. The segment lives in memory if `folder` is None."""
         self.base = base
         self.max_timestamp = -1
-        """The highest record timestamp in milliseconds, or -1."""
+        """The highest record timestamp in milliseconds, or -1. That record may have been erased."""
         self.begun = 0
         """The log time of the first append in microseconds, or 0 if unknown."""
         self.written = 0
         """The log time of the last append in microseconds."""
+        self.is_remnant = False
+        """Whether the segment holds only the rest of a partly deleted batch.
+
+        The bytes depend on the node's compression libraries, so replicas neither compare a remnant nor append to it.
+        """
+        self._folder = folder
         self._offsets = array("q", [base])
         self._positions = array("q", [0])
         self._times = array("q")
@@ -113,8 +120,6 @@ class Segment:
 
     def max_timestamp_from(self, offset: int) -> int:
         """Return the highest timestamp of the records from `offset` on, or -1 if there is no such record."""
-        if offset <= self.base:
-            return self.max_timestamp
         return max(
             (
                 batch.max_timestamp
@@ -125,6 +130,26 @@ class Segment:
             ),
             default=-1,
         )
+
+    def erased_before(self, offset: int) -> list["Segment"]:
+        """Return the segments that replace this segment, and that have no bytes of the records before `offset`.
+
+        A batch that cannot be decoded stays whole, in a remnant whose `base` is before `offset`.
+
+        Raises:
+            LocalFailure: a file could not be read or written.
+        """
+        try:
+            stored = self._batches(self._position_before(offset))
+            place, first = next((entry for entry in stored if entry[1].end > offset), (0, None))
+            if first is None:  # compaction has removed the later records
+                return [self._remnant(b"", offset)]
+            if first.offset >= offset:
+                return [self._suffix(place, offset) if place else self]
+            remnant, end = self._remnant(self._content.read(place, first.size), offset), place + first.size
+            return [remnant, self._suffix(end, first.end)] if end < self.size else [remnant]
+        except OSError as error:
+            raise LocalFailure(f"deleted records cannot be erased: {error}") from error
 
     def extent(self, *, complete: bool) -> Extent:
         """Return the current extent. `complete` promises that nothing more will be appended."""
@@ -155,6 +180,28 @@ class Segment:
         self._offsets, self._positions = array("q", saved.offsets), array("q", saved.places)
         self._times = array("q", saved.times)
         self._content.restore(pieces)
+
+    def _remnant(self, data: bytes, offset: int) -> "Segment":
+        """Return a segment with a batch's records from `offset` on."""
+        try:
+            data = data and without_records_before(data, Batch.read(data), offset)
+        except (Unreadable, NoCodec, Malformed):
+            offset = Batch.read(data).offset
+        remnant = Segment(offset, self._folder)
+        remnant.fill([data] if data else [])
+        remnant.written, remnant.is_remnant = self.written, True
+        return remnant
+
+    def _suffix(self, place: int, base: int) -> "Segment":
+        """Return a segment with the batches from position `place` on. Padding keeps them in their files."""
+        dropped = file_start(place - HEADER_BYTES)
+        suffix, kept = Segment(base, self._folder), bisect_right(self._positions, place)
+        suffix._content = self._content.with_head(encode_padding(place - dropped), place)
+        suffix._offsets += self._offsets[kept:]
+        suffix._positions.extend(position - dropped for position in self._positions[kept:])
+        suffix._times = self._times[kept - 1 :]
+        suffix.max_timestamp, suffix.begun, suffix.written = self.max_timestamp, self.begun, self.written
+        return suffix
 
     def _add_to_index(self, batch: Batch, place: int) -> None:
         if place - self._positions[-1] >= _INDEX_STEP:

@@ -129,7 +129,8 @@ def _common_records(
         yield msgspec.msgpack.encode(state.common().encodable())
         own = list(islice(segments, len(state.segments)))
         for segment, extent in own if state.compacted is None else own[-1:]:
-            yield from segment.pieces(extent)
+            if not segment.is_remnant:
+                yield from segment.pieces(extent)
 
 
 class _ChunkReader:

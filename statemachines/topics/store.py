@@ -15,6 +15,9 @@ from statemachines.topics.partition import Partition
 from statemachines.topics.settings import max_batch_bytes
 from statemachines.topics.topic import Topic
 
+_ERASES_LEVEL = 10
+"""The feature level from which deleting records also erases their bytes in a partly deleted segment."""
+
 
 class TopicStore:
     """Finds, reads, trims and compacts partitions, for both `Topics` and `RecordGroup`."""
@@ -76,6 +79,8 @@ class TopicStore:
             reason = f"{topic!r} has records up to offset {log.end} in partition {partition}, not {before}"
             raise TopicsError(Code.OFFSET_OUT_OF_RANGE, reason)
         log.trim(log.end if before == -1 else before)
+        if self.level >= _ERASES_LEVEL:
+            log.erase_trimmed()
         return log.start
 
     def expired_segments(self, now: int) -> Iterator[tuple[Partition, int]]:
