@@ -9,7 +9,6 @@ import os
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from functools import cache, partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -30,6 +29,8 @@ class RecordFolder:
         self._removals = _removal_queue()
         self.removed_bytes = 0
         """The total size in bytes of the files deleted so far."""
+        self.removal_error = ""
+        """Why the last leftover file could not be deleted, or an empty string."""
 
     def new_path(self) -> Path:
         """Return an unused file path in the directory."""
@@ -38,14 +39,18 @@ class RecordFolder:
     def remove(self, file: Path) -> None:
         """Delete a file in the background, because deleting can take a second on a busy disk.
 
-        Errors are ignored: a leftover file is deleted later together with the directory.
+        An error sets `removal_error`. The leftover file is deleted later together with the directory.
         """
         self._removals.put(partial(self._remove, file))
 
     def _remove(self, file: Path) -> None:
-        with suppress(OSError):
+        try:
             self.removed_bytes += file.stat().st_size
             file.unlink()
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            self.removal_error = str(error)
 
 
 class AppendBuffer:

@@ -88,7 +88,7 @@ class Compactor:
         self._offset_map = offset_map
         self._clock = clock
         self._aborted = aborted
-        self._all_readable = True
+        self.all_readable = True
         """False after an unreadable batch. Later tombstones must then stay, since they may delete its records."""
 
     def run(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
@@ -109,7 +109,7 @@ class Compactor:
             content = _content(data, batch)
             survivors = [record for record in records(content, batch.records) if self._keeps(record, batch)]
         except (Unreadable, Malformed):
-            self._all_readable = False
+            self.all_readable = False
             return data
         if not survivors:
             return b""
@@ -138,7 +138,7 @@ class Compactor:
             record.is_tombstone
             and batch.delete_horizon is not None
             and batch.delete_horizon <= self._clock.now
-            and self._all_readable
+            and self.all_readable
         ):
             return False
         return self._offset_map.offsets.get(_key_digest(record.key), -1) <= batch.offset + record.offset_delta
@@ -172,7 +172,7 @@ class CompactionJob:
         self._aborted = aborted_within(partition.aborted, 0, partition.offset_after(len(self._old)))
         self._groups = list(_merge_groups(self._old, max_segment_bytes))
         self._clock = clock
-        self._result: tuple[list[Segment], Compacted] | None = None
+        self._result: tuple[list[Segment], Compacted, bool] | None = None
         self.size = sum(segment.size for segment in self._old)
         self.read_error = ""
         """The error from reading a segment, or an empty string."""
@@ -187,18 +187,24 @@ class CompactionJob:
                 self._partition.build_merged_segment(group, _receive_stream(worker.receive))
                 for group in self._groups
             ]
-            horizon = worker.receive(int)
+            horizon, all_readable = worker.receive(tuple[int, bool])
         except BaseException:
             worker.kill()  # unblocks the sender thread
             raise
         finally:
             sender.join()
-        self._result = [segment for segment in new_segments if segment.size], Compacted(end, horizon)
+        self._result = (
+            [segment for segment in new_segments if segment.size],
+            Compacted(end, horizon),
+            all_readable,
+        )
 
     def install(self) -> None:
         """Replace the partition's segments, if `run` has succeeded."""
         if self._result is not None:
-            self._partition.replace(self._old, *self._result)
+            segments, compacted, all_readable = self._result
+            self._partition.replace(self._old, segments, compacted)
+            self._partition.unreadable_before = 0 if all_readable else compacted.end
 
     def _send(self, worker: Worker) -> None:
         """Send the child the dirty segments for the offset map, and then all segments to be compacted."""
@@ -306,7 +312,7 @@ def _compact_partition(
     compactor = Compactor(offset_map, clock, aborted)
     for _ in range(groups):
         _send_stream(parent.send, compactor.run(_receive_stream(parent.receive)))
-    parent.send(compactor.horizon)
+    parent.send((compactor.horizon, compactor.all_readable))
 
 
 def _merge_groups(segments: Sequence[Segment], max_bytes: int) -> Iterator[list[Segment]]:

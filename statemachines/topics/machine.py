@@ -347,6 +347,11 @@ class Topics(Machine):
         """
         return self._store.compact(now)
 
+    @query
+    def cleanup_failure(self) -> str:
+        """Return why this node keeps records that it should have compacted or erased, or an empty string."""
+        return self._store.cleanup_failure()
+
     @command
     def expire(self, context: Context) -> None:
         """Delete records beyond their topic's retention time or size, unused groups, and unused transactional ids."""

@@ -102,6 +102,8 @@ class Partition:
         """The compaction progress, or None if compaction was never enabled for the topic."""
         self.aborted: list[Aborted] = []
         """The aborted transactions, in marker order. Readers share this list, so never remove items in place."""
+        self.unreadable_before = 0
+        """The end of this replica's last compaction if that pass kept a batch that it could not decode, or else 0."""
         self._open: dict[int, int] = {}
         """The first offset of each open transaction, by producer id, in offset order."""
         self._folder = folder
@@ -122,6 +124,11 @@ class Partition:
     def max_producer_id(self) -> int:
         """An upper bound for the ids of all producers that have written to the partition."""
         return max(self._producers.known_after, *self._producers.by_id, 0)
+
+    @property
+    def has_unerased_batch(self) -> bool:
+        """Whether this replica keeps deleted records, because it could not decode their batch."""
+        return any(first.is_remnant and first.base < self.start for first in self._segments[:1])
 
     def open_since(self, producer: int) -> int | None:
         """Return the first offset of the producer's open transaction in this partition, or None."""

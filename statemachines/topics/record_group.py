@@ -171,6 +171,11 @@ class RecordGroup(Machine):
         """Return whether `expire` would remove anything at the log time `now`."""
         return any(self._store.expired_segments(now))
 
+    @query
+    def cleanup_failure(self) -> str:
+        """Return why this node keeps records that it should have compacted or erased, or an empty string."""
+        return self._store.cleanup_failure()
+
     @command
     def expire(self, context: Context) -> None:
         """Delete records beyond their topic's retention time or size."""

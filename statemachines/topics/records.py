@@ -1,6 +1,6 @@
 """Parses the individual records inside a decompressed batch, for compaction and for timestamp lookups."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -85,11 +85,12 @@ def all_have_keys(data: bytes) -> bool:
     return True
 
 
-def prepare_batch(data: bytes) -> bytes:
+def prepare_batch(data: bytes, on_unchecked: Callable[[Exception], object]) -> bytes:
     """Check a producer's records, and return the batch with the true maximum timestamp, as Kafka's broker stores it.
 
     Some clients, such as sarama, leave that field at -1. Lookups by time and compaction lags rely on it. A batch
-    that `check_batch` rejects is never corrected: a new checksum would hide the damage.
+    that `check_batch` rejects is never corrected: a new checksum would hide the damage. `on_unchecked` receives the
+    error if the records may be intact, but this node cannot decompress them.
 
     Raises:
         TopicsError: the batch has records that consumers could not read, and so could not get past.
@@ -101,7 +102,8 @@ def prepare_batch(data: bytes) -> bytes:
         content = decompress(batch.codec, data[HEADER_BYTES:])
         latest = batch.base_timestamp + _max_time_delta(content, batch.records)
         _check_fields(content, next(records(content, 1)))
-    except (TooLarge, NoCodec):
+    except (TooLarge, NoCodec) as error:
+        on_unchecked(error)
         latest = max(batch.max_timestamp, batch.base_timestamp)  # the first record has the base time
     except (Unreadable, Malformed, IndexError) as error:
         check_batch(data)

@@ -30,6 +30,7 @@ class TopicStore:
         """The feature level as of the entry being applied."""
         self._has_catalog = has_catalog
         self._compacting: CompactionProcess | None = None
+        self._compaction_failure = ""
 
     def topic(self, name: str) -> Topic:
         if name not in self.topics:
@@ -106,7 +107,8 @@ class TopicStore:
         if self._compacting is None or self._compacting.is_running:
             return ""
         ended, self._compacting = self._compacting, None
-        return ended.finish()
+        self._compaction_failure = ended.finish()
+        return self._compaction_failure
 
     def compact(self, now: int) -> str:
         """Finish a compaction pass, and start the next: see `Topics.compact`."""
@@ -117,6 +119,28 @@ class TopicStore:
         ]:
             due.sort(key=itemgetter(0), reverse=True)
             self._compacting = CompactionProcess(topic.compaction_job(part, now) for _, part, topic in due)
+        else:
+            self._compaction_failure = ""
+        return ""
+
+    def cleanup_failure(self) -> str:
+        """Return why this replica keeps records that it should have removed, or an empty string."""
+        if self._compaction_failure:
+            return f"could not compact a partition: {self._compaction_failure}"
+        for name, topic in self.topics.items():
+            for number, part in topic.partitions.items():
+                if part.has_unerased_batch:
+                    return (
+                        f"partition {number} of {name!r} keeps deleted records in a batch that cannot be decoded: "
+                        "install cramjam and delete the records again, or delete the whole batch"
+                    )
+                if part.unreadable_before > part.start:
+                    return (
+                        f"partition {number} of {name!r} has a batch before offset {part.unreadable_before} that "
+                        "cannot be decoded, so compaction keeps that batch and all later tombstones"
+                    )
+        if self.folder is not None and self.folder.removal_error:
+            return f"a file of deleted records remains until the node restarts: {self.folder.removal_error}"
         return ""
 
     def shift_times(self, gap: int) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from raftlog import CallError, OwnNode
-from statemachines.topics.errors import TopicsError
+from statemachines.topics.check_reporter import CheckReporter
 from statemachines.topics.kafka import unsupported_requests
 from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.config_requests import ConfigRequests
@@ -35,6 +35,7 @@ _ROUND_SECONDS, _ANNOUNCE_SECONDS = 0.5, 0.05
 """The interval of the maintenance loop: normally, and while this node's address is not yet announced."""
 _WATCH_SECONDS = 0.2
 _EXPIRE_SECONDS = 30.0
+_QUERY_SECONDS = 2.0
 _COMPACTION_BACKOFF_SECONDS = 60.0
 """The backoff after a failed compaction."""
 
@@ -95,6 +96,9 @@ class FrontEnd:
         self._compacted_log = 0
         """The record group that is being compacted, or is next."""
         self._connections: set[Connection] = set()
+        self._timeouts = CheckReporter(node, "topic_timeouts")
+        self._retention = CheckReporter(node, "topic_retention")
+        self._cleanup = CheckReporter(node, "topic_cleanup")
 
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
@@ -121,24 +125,28 @@ class FrontEnd:
         """Periodically register this broker, enforce timeouts, and run compaction and retention."""
         expire_at = loop_time() + _EXPIRE_SECONDS
         while True:
+            logs = (*self._routing.logs, *self._routing.local_record_logs) if self._node.is_local else ()
+            for reporter in (self._timeouts, self._retention, self._cleanup):
+                reporter.keep_only(logs)
+            self._records.expire_report()
             if not self._node.is_local:  # this node is no broker, and only refers clients to the brokers
                 await self._transactions.enforce_timeouts()  # clears a former leader's warning
                 await asyncio.sleep(_WATCH_SECONDS if self._node.cluster else _ANNOUNCE_SECONDS)
                 continue
             is_announced = False
-            try:
+            with self._timeouts.attempt():
                 is_announced = await self._registration.announce()
                 await self._registration.withdraw_silent()
                 await self._groups.expire_members()
                 await self._transactions.enforce_timeouts()
                 await self._compact()
-                if loop_time() >= expire_at:
-                    expire_at = loop_time() + _EXPIRE_SECONDS
-                    for log in (*self._routing.logs, *self._routing.local_record_logs):
-                        with suppress(CallError, TopicsError):
-                            await self._routing.leadership.while_leading(log, self._expire_records(log))
-            except (CallError, TopicsError):
-                pass  # usually there is no leader; the next round retries
+            if loop_time() >= expire_at:
+                expire_at = loop_time() + _EXPIRE_SECONDS
+                for log in logs:
+                    with self._retention.attempt(log):
+                        await self._routing.leadership.while_leading(log, self._expire_records(log))
+                        async with asyncio.timeout(_QUERY_SECONDS):
+                            await self._report_cleanup(log)
             await asyncio.sleep(_ROUND_SECONDS if is_announced else _ANNOUNCE_SECONDS)
 
     def handlers(self, end: Callable[[], None]) -> dict[str, Handler]:
@@ -188,9 +196,12 @@ class FrontEnd:
                         self._compacted_log = log
 
     async def _compact_in(self, log: Log) -> None:
-        if failure := await self._node.call(log, class_of(log).compact, self._wall_ns() // 1_000_000):
-            self._node.log("could not compact a partition", reason=failure)
+        if await self._node.call(log, class_of(log).compact, self._wall_ns() // 1_000_000):
             self._compact_at = loop_time() + _COMPACTION_BACKOFF_SECONDS
+            await self._report_cleanup(log)
+
+    async def _report_cleanup(self, log: Log) -> None:
+        self._cleanup.set_cause(await self._node.call(log, class_of(log).cleanup_failure), log)
 
 
 class BrokerRegistration:
@@ -206,6 +217,7 @@ class BrokerRegistration:
         self._log = routing.topic_list
         self._silent_since: dict[int, float] = {}
         self._online_nodes: set[int] = set()
+        self._withdrawal = CheckReporter(self._node, "silent_brokers")
 
     async def announce(self) -> bool:
         """Announce this node's address if necessary. Return whether the broker list was already up to date."""
@@ -231,7 +243,7 @@ class BrokerRegistration:
             {broker.node for broker in brokers if not broker.away},
         )
         self._routing.departures += len(previously_online - self._online_nodes)
-        for broker in brokers:
-            if not broker.away and now - self._silent_since.get(broker.node, now) >= _AWAY_SECONDS:
-                with suppress(CallError):  # such as during an upgrade, while some nodes lack the command
+        with self._withdrawal.attempt():  # fails during an upgrade, while some nodes lack the command
+            for broker in brokers:
+                if not broker.away and now - self._silent_since.get(broker.node, now) >= _AWAY_SECONDS:
                     await self._node.call(self._log, Topics.withdraw, broker.node)

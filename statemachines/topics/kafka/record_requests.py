@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -10,6 +9,7 @@ import msgspec
 
 from raftlog import CallError
 from statemachines.topics.batch import HEADER_BYTES, Batch
+from statemachines.topics.check_reporter import CheckReporter
 from statemachines.topics.compression import NoCodec, Unreadable, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import HOME
@@ -35,6 +35,8 @@ _END, _START, _LATEST, _LOCAL_START = -1, -2, -3, -4
 _POLL_SECONDS = 0.5
 """How often a waiting fetch reads all of its partitions without being woken."""
 _MAX_WAIT_SECONDS = 60.0
+_REPORT_SECONDS = 600.0
+"""How long the status shows that a batch was not validated."""
 _INLINE_RECORDS, _INLINE_COMPRESSED_BYTES = 20_000, 128 << 10
 """The largest batch that is decoded on the event loop, which takes a few milliseconds."""
 
@@ -47,7 +49,9 @@ class RecordRequests:
         self._node = routing.node
         self._notifier = notifier
         self._sessions = FetchSessions()
-        self._keys = KeyCheck(routing)
+        self._keys = KeyCheck(routing, self._report_unchecked)
+        self._validation = CheckReporter(routing.node, "topic_records")
+        self._reported_until = 0.0
         self._admission = Admission(routing.node, routing.courier)
         self._produce_lock = asyncio.Lock()
 
@@ -74,6 +78,15 @@ class RecordRequests:
             for _, part in parts:
                 part["offset"].close()
             raise
+
+    def expire_report(self) -> None:
+        """Withdraw the report of a batch that was not validated, once the report is old."""
+        if loop_time() >= self._reported_until:
+            self._validation.set_cause("")
+
+    def _report_unchecked(self, error: Exception) -> None:
+        self._reported_until = loop_time() + _REPORT_SECONDS
+        self._validation.set_cause(f"a producer's records were not validated: {error}")
 
     async def _route(self, request: Message, parts: list[tuple[str, dict[str, Any]]]) -> None:
         """Add `log` and perhaps `rejection` to each spread partition, and `claim` for a transactional batch."""
@@ -106,7 +119,9 @@ class RecordRequests:
         async with self._produce_lock:
             await self._keys.refresh({topic: None for topic, _ in parts})
             for _, part in parts:
-                part["records"] = part.get("rejection") or await _prepare(part["records"] or b"")
+                part["records"] = part.get("rejection") or await _prepare(
+                    part["records"] or b"", self._report_unchecked
+                )
             for topic, part in parts:
                 part["offset"] = self._append(
                     part.get("log", HOME), topic, part["partition"], part["records"]
@@ -272,31 +287,41 @@ class KeyCheck:
     The check is best effort: only the leader runs it, with cached settings. A record that slips through is kept.
     """
 
-    def __init__(self, routing: Routing) -> None:
+    def __init__(self, routing: Routing, on_unchecked: Callable[[Exception], None]) -> None:
         self._routing = routing
+        self._on_unchecked = on_unchecked
         self._is_compacted: dict[str, bool] = {}
         self._known_until = 0.0
+        self._lookup_error: CallError | None = None
 
     async def refresh(self, topics: Iterable[str]) -> None:
         """Cache which of these topics are compacted. The cache expires after a second."""
+        self._lookup_error = None
         if (now := loop_time()) > self._known_until:
             self._is_compacted, self._known_until = {}, now + _KEY_CHECK_CACHE_SECONDS
         if names := [name for name in topics if name not in self._is_compacted]:
-            with suppress(CallError), self._routing.node.unchecked():
-                for view in await self._routing.node.call(self._routing.topic_list, Topics.topics, names):
-                    self._is_compacted[view.name] = "compact" in view.settings.get("cleanup.policy", "")
+            try:
+                with self._routing.node.unchecked():
+                    views = await self._routing.node.call(self._routing.topic_list, Topics.topics, names)
+            except CallError as error:
+                self._lookup_error = error
+                return
+            for view in views:
+                self._is_compacted[view.name] = "compact" in view.settings.get("cleanup.policy", "")
 
     def has_keyless_record(self, topic: str, data: bytes) -> bool:
         """Return whether the topic is cached as compacted and the batch has a record without a key."""
+        if self._lookup_error is not None and topic not in self._is_compacted:
+            self._on_unchecked(self._lookup_error)
         if not self._is_compacted.get(topic) or len(data) < HEADER_BYTES:
             return False
         try:
             return not all_have_keys(decompress(Batch.read(data).codec, data[HEADER_BYTES:]))
-        except (Unreadable, NoCodec):
+        except (Unreadable, NoCodec):  # `_prepare` has reported this batch
             return False
 
 
-async def _prepare(data: bytes) -> bytes | TopicsError:
+async def _prepare(data: bytes, on_unchecked: Callable[[Exception], None]) -> bytes | TopicsError:
     """Return a checked and corrected batch, or its error. Use a thread if decoding would stall the event loop.
 
     The leader does this before it proposes the batch, so replicas need neither the time nor the codecs.
@@ -306,8 +331,11 @@ async def _prepare(data: bytes) -> bytes | TopicsError:
     batch = Batch.read(data)
     try:
         if batch.records > _INLINE_RECORDS or (batch.codec and len(data) > _INLINE_COMPRESSED_BYTES):
-            return await asyncio.to_thread(prepare_batch, data)
-        return prepare_batch(data)
+            loop = asyncio.get_running_loop()
+            return await asyncio.to_thread(
+                prepare_batch, data, lambda error: loop.call_soon_threadsafe(on_unchecked, error)
+            )
+        return prepare_batch(data, on_unchecked)
     except TopicsError as error:
         return error
 

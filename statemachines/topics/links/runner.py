@@ -17,6 +17,7 @@ from raftlog import CallError, CallFailed, CallUnknown, LeadershipLost, MachineE
 from statemachines.sql import Sql, SqlError
 from statemachines.sql.link_commands import SourceActivity
 from statemachines.sql.links.tables import LinkError, LinkMoved
+from statemachines.topics.check_reporter import CheckReporter
 from statemachines.topics.compression import NoCodec
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.link_state import EventsLink, LinkState, LinkStatus, TableLink
@@ -73,6 +74,8 @@ class LinkRunner:
         self._swept: dict[int, int] = {}
         """The applied index at which each database was last swept, by `OwnNode.machine_id`."""
         self._leads = False
+        self._rounds = CheckReporter(node, "connectors")
+        self._sweeps = CheckReporter(node, "unused_connectors")
 
     async def run(self) -> None:
         """Keep the workers in line with the links and the leadership, until cancelled."""
@@ -81,9 +84,11 @@ class LinkRunner:
             self._tasks.create_task(self._sweep(), name="links: unused ends")
             while True:
                 self._round_due.clear()
-                try:
+                is_reconciled = False
+                with self._rounds.attempt():
                     await self._reconcile()
-                except (CallError, MachineError, TimeoutError):
+                    is_reconciled = True
+                if not is_reconciled:
                     self._round_due.set()
                 await asyncio.sleep(_ROUND_SECONDS)
                 await self._round_due.wait()
@@ -109,6 +114,8 @@ class LinkRunner:
             self._sweep_due.clear()
             if self._leads:
                 await self._close_unused_ends()
+            else:
+                self._sweeps.keep_only(())
 
     async def _reconcile(self) -> None:
         """Update the metrics, start and stop workers to match the links, and store the changed statuses."""
@@ -144,13 +151,15 @@ class LinkRunner:
 
     async def _close_unused_ends(self) -> None:
         """Delete the state that databases keep for links that were removed, or that a restored `Topics` lacks."""
-        for database in map(LinkEnd, filter(_is_database, self._node.machines().values())):
+        databases = list(filter(_is_database, self._node.machines().values()))
+        self._sweeps.keep_only({database.machine_id for database in databases})
+        for database in map(LinkEnd, databases):
             if (
                 self._swept.get(database.node.machine_id) == (applied := database.applied)
                 and database.node.is_local
             ):
                 continue
-            with suppress(CallError, MachineError, TimeoutError):  # the next sweep tries again
+            with self._sweeps.attempt(database.node.machine_id):
                 ends = set(await database.call(Sql.link_ends, self._node.machine_name))
                 if ends - self._workers.keys():
                     # A link is created before its endpoint in the database, so catching up reveals the link.

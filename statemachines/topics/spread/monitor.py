@@ -5,6 +5,7 @@ from collections import Counter, defaultdict, deque
 from contextlib import suppress
 
 from raftlog import CallError, OwnNode, RecordGroupStatus
+from statemachines.topics.check_reporter import CheckReporter
 from statemachines.topics.instructions import HOME
 from statemachines.topics.machine import Topics
 from statemachines.topics.outboxes import Leader, RecordGroupView
@@ -44,12 +45,13 @@ class RecordGroupMonitor:
         node = self._node
         while not node.attached_groups:  # noqa: ASYNC110 - the list of groups has no event
             await asyncio.sleep(_ROUND_SECONDS)
+        reporter = CheckReporter(node, "record_groups")
         try:
             while True:
                 statuses = []
                 # A node that is cut off would see instructions age that were confirmed long ago.
-                if node.leader(HOME) is not None:
-                    with suppress(CallError):
+                with reporter.attempt():
+                    if node.leader(HOME) is not None:
                         statuses = await self._measure()
                 node.report_record_groups(statuses)
                 await asyncio.sleep(_ROUND_SECONDS)

@@ -147,6 +147,7 @@ def test_a_failed_compaction_changes_nothing_and_is_reported(topics, monkeypatch
     topics.compact(0)
     topics._store._compacting._thread.join()
     assert topics.compact(0) == "install cramjam"
+    assert topics.cleanup_failure() == "could not compact a partition: install cramjam"
     assert read(topics) == before
     monkeypatch.undo()
     compact(topics)

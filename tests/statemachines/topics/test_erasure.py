@@ -124,8 +124,10 @@ def test_a_replica_without_the_codec_keeps_the_batch_and_does_not_diverge(monkey
         lacking.delete_records("t", 0, 1)
     assert compared(complete) == compared(lacking)
     assert SECRET in stored_bytes(lacking)
+    assert "partition 0 of 't' keeps deleted records" in restored(lacking).cleanup_failure()
     lacking.delete_records("t", 0, 1)
     assert SECRET not in stored_bytes(lacking)
+    assert not lacking.cleanup_failure()
 
 
 @pytest.mark.parametrize("level", [9, 10])

@@ -51,6 +51,7 @@ def own_node_at(world, host, group):
         front_end_warnings={},
         front_end_gauges={},
         record_groups={},
+        skipped_checks=host.node.skipped_checks,
         log=lambda text, **fields: world.note(host.name, text, fields),
     )
     return OwnNode(context, lambda: host.node, None, group)

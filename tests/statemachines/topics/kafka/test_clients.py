@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 import time
+from contextlib import closing
 
 import pytest
 
@@ -231,3 +232,63 @@ def with_aiokafka(addresses, topic):
 
     asyncio.run(read())
     return records
+
+
+def librdkafka_rounds(address, topic):
+    kafka, errors = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka"), []
+    options = {"bootstrap.servers": address, "enable.idempotence": True, "batch.num.messages": 20}
+    producer = kafka.Producer(options)
+    for _ in range(2):
+        for value in VALUES:
+            producer.produce(topic, value, on_delivery=lambda error, _: errors.append(error))
+        assert producer.flush(60) == 0
+        assert not any(errors)
+        yield
+
+
+def kafka_python_rounds(address, topic):
+    kafka = pytest.importorskip("kafka", reason="needs kafka-python")
+    with closing(
+        kafka.KafkaProducer(bootstrap_servers=address, enable_idempotence=True, batch_size=300)
+    ) as producer:
+        for _ in range(2):
+            for sent in [producer.send(topic, value) for value in VALUES]:
+                sent.get(60)
+            yield
+
+
+def aiokafka_rounds(address, topic):
+    kafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+
+    async def start():
+        producer = kafka.AIOKafkaProducer(
+            bootstrap_servers=address, enable_idempotence=True, max_batch_size=300
+        )
+        await producer.start()
+        return producer
+
+    async def write():
+        await asyncio.gather(*[await producer.send(topic, value) for value in VALUES])
+
+    with asyncio.Runner() as runner:
+        producer = runner.run(start())
+        for _ in range(2):
+            yield runner.run(write())
+        runner.run(producer.stop())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rounds", [librdkafka_rounds, kafka_python_rounds, aiokafka_rounds])
+def test_an_idempotent_producer_continues_in_a_recreated_topic(addresses, rounds):
+    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    admins = pytest.importorskip("confluent_kafka.admin", reason="needs confluent-kafka")
+    topic, options = rounds.__name__, {"bootstrap.servers": addresses[0]}
+    admin = admins.AdminClient(options)
+    for _ in rounds(addresses[0], topic):
+        with closing(kafka.Consumer({**options, "group.id": topic, "enable.auto.commit": False})) as consumer:
+            consumer.assign([partition := kafka.TopicPartition(topic, 0, 0)])
+            assert [message.value() for message in consumer.consume(len(VALUES), 60)] == VALUES
+            assert consumer.get_watermark_offsets(partition, 60) == (0, len(VALUES))
+        admin.delete_topics([topic])[topic].result(60)
+        # The producer's request for metadata may have created the topic already.
+        admin.create_topics([admins.NewTopic(topic, 1)])[topic].exception(60)

@@ -99,8 +99,11 @@ def test_only_the_maximum_timestamp_is_corrected():
         pairs = [(None, bytes(random.choice((0, 50, 70, 9000)))) for _ in range(random.randint(1, 5))]
         times = [10**6 + random.choice((0, -3, 60, -500, 10**9)) for _ in pairs]
         right = keyed(*pairs, times=times, producer=7, sequence=3)
-        assert prepare_batch(right) is right
-        assert prepare_batch(keyed(*pairs, times=times, producer=7, sequence=3, latest=-1))[16:] == right[16:]
+        assert prepare_batch(right, pytest.fail) is right
+        assert (
+            prepare_batch(keyed(*pairs, times=times, producer=7, sequence=3, latest=-1), pytest.fail)[16:]
+            == right[16:]
+        )
 
 
 async def test_a_damaged_batch_gets_no_new_checksum():
@@ -213,7 +216,9 @@ async def test_records_that_would_stall_consumers_are_rejected_despite_their_che
 @pytest.mark.parametrize("codec", range(1, 5))
 def test_records_that_are_too_large_to_check_are_accepted(codec):
     data = keyed((b"a", bytes(MAX_BYTES)), attributes=codec)
-    assert prepare_batch(data) is data
+    errors = []
+    assert prepare_batch(data, errors.append) is data
+    assert len(errors) == 1
 
 
 async def test_a_time_beyond_63_bits_is_listed_as_the_highest_time():

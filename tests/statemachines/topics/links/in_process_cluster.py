@@ -104,6 +104,12 @@ class Group:
     def set_gauge(self, name, text, label, values):
         pass
 
+    def report_skipped_check(self, name, cause):
+        pass
+
+    def clear_skipped_check(self, name):
+        pass
+
     def remark(self, about, sentence):
         pass
 
