@@ -8,7 +8,8 @@ The public API, by task:
   state-machines`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
   `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
-  `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
+  `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`. Keep ids when a
+  command is undone: `KeepsIds`, `Undo`.
   Back up attached groups: `HasCheckpoints`, `CheckpointAt`, `HasAttachedGroups`, `AttachedMatch`.
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
@@ -70,6 +71,7 @@ from raftlog.machine.protocols import (
     HasCheckpoints,
     HasQuota,
     KeepsFiles,
+    KeepsIds,
     KeepsTimes,
     LogClock,
     QuotaUsage,
@@ -84,6 +86,7 @@ from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import ANY_SHARD, NotShardable, has_shard_tag, shard_of_key
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.undo import Undo
 from raftlog.transport import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
 from raftlog.util.aliases import keep_old_paths
 from raftlog.util.fsync import sync_file
@@ -239,6 +242,7 @@ __all__ = [
     "InvalidArgument",
     "Invocation",
     "KeepsFiles",
+    "KeepsIds",
     "KeepsTimes",
     "Kind",
     "LeaderView",
@@ -290,6 +294,7 @@ __all__ = [
     "TlsFiles",
     "TooManySubscribers",
     "TooMuchTemporaryData",
+    "Undo",
     "WithholdsEvents",
     "Worker",
     "WorkerEnded",

@@ -16,7 +16,7 @@ from typing import Annotated
 
 import msgspec
 
-from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, command, query
+from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a lease, in milliseconds."""
@@ -307,12 +307,16 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
     def _release_later(self, context: Context) -> None:
         if self._ended_sessions and context.has_timers:
-            context.call_after(0, Locks.release_ended_locks, name="Locks")
+            context.call_after(0, Locks.release_ended_locks, name="Locks", keep_on_error=True)
 
     def begin_history(self, context: Context) -> None:
         """Advance the token counter after a restore, past the tokens that resources saw in the lost history."""
         self.issued = max(self.issued, context.log_time)
         self._first_token = self.issued + 1
+
+    def keep_original_ids(self, undo: Undo, context: Context) -> None:
+        """Skip the tokens of an undone command, so that later leases keep theirs. This implements `KeepsIds`."""
+        self.issued = max(self.issued, undo.original_id("Locks", self.issued))
 
     def shift_times(self, gap: int) -> None:
         """Add `gap` to the offset that converts lease ends to log time. This implements `KeepsTimes`."""
@@ -396,6 +400,8 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
     def _grant(self, context: Context, name: str, lock: Lock, issued: int) -> Lease:
         """Store a lock, mark it as claimed by its holder, and return the lease in log time."""
+        if context.undo is not None:
+            lock, issued = self.__with_original_token(context.undo, name, lock, issued)
         self._update(context, name, lock, issued)
         if name in self.untold:
             del self.untold[name]
@@ -413,11 +419,20 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
                 self._release_locks(context)
             self._remove_ended_leases(context)
 
+    def __with_original_token(self, undo: Undo, name: str, lock: Lock, issued: int) -> tuple[Lock, int]:
+        """Give a new lease its original token. A lease that only the undo grants takes no token from later leases."""
+        if lock.lease is None or lock.lease.token <= self.issued:
+            return lock, issued
+        self.issued = max(self.issued, undo.original_id(f"Locks {name}", issued), 1)
+        return Lock(msgspec.structs.replace(lock.lease, token=self.issued), lock.waiting), self.issued
+
     def _store_time_offset(self, context: Context) -> None:
         self.left_out = context.left_out if context.level >= _UNCLAIMED_OFFERS_LEVEL else None
 
     def _store_lock(self, context: Context, name: str, lock: Lock, issued: int) -> None:
         """Store a lock, or delete it if it is free, and update its events, timer and indexes."""
+        if context.undo is not None:
+            lock, issued = self.__with_original_token(context.undo, name, lock, issued)
         assert lock.lease is None or lock.lease.token <= issued, f"{lock} has a token above {issued}"
         self._emit_changes(context, name, lock.lease)
         if context.has_timers:
@@ -532,10 +547,14 @@ _NO_SESSIONS: Set[int] = frozenset()
 def _set_timer(context: Context, name: str, lease: Lease | None) -> None:
     """Schedule a lock's timer for the end of `lease`, or cancel the timer if the lock is free."""
     if lease is None:
-        context.cancel_timer(f"Locks {name}")
+        context.cancel_timer(f"Locks {name}", keep_on_error=True)
     else:
         context.call_after(
-            lease.ends - context.monotonic, Locks.end_expired_lease, name, name=f"Locks {name}"
+            lease.ends - context.monotonic,
+            Locks.end_expired_lease,
+            name,
+            name=f"Locks {name}",
+            keep_on_error=True,
         )
 
 
@@ -545,7 +564,7 @@ def _emit(context: Context, event: Event, key: str) -> None:
     Events only save clients from polling, so releasing many locks must not fail a command halfway.
     """
     with suppress(EmittedTooMuch):
-        context.emit(event, key)
+        context.emit(event, key, keep_on_error=True)
 
 
 def _with_log_time(lease: Lease, time_offset: int) -> Lease:

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from raftlog import Context, Machine, MachineError, command, query
+from raftlog import Context, Machine, MachineError, Undo, command, query
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a claim, in milliseconds."""
@@ -128,19 +128,15 @@ class Queue(Machine):
     @command
     def dequeue(self, context: Context) -> Item | None:
         """Remove and return the first available item, or return None if no item is available."""
-        self._expire_claims(context.monotonic)
-        if not self._ready:
+        if (number := self.__pop_available(context)) is None:
             return None
-        number = heapq.heappop(self._ready)
         return Item(number, self._values.pop(number))
 
     @command
     def claim(self, context: Context, ttl: Ttl) -> Claim | None:
         """Claim the first available item for `ttl` milliseconds, or return None if no item is available."""
-        self._expire_claims(context.monotonic)
-        if not self._ready:
+        if (number := self.__pop_available(context)) is None:
             return None
-        number = heapq.heappop(self._ready)
         self._claimed = claim = self._claimed + 1
         self._claims[claim] = number
         return Claim(number, claim, self._end_claim_after(context, claim, number, ttl), self._values[number])
@@ -209,6 +205,11 @@ class Queue(Machine):
         self._numbers = max(self._numbers, context.log_time)
         self._claimed = max(self._claimed, context.log_time)
 
+    def keep_original_ids(self, undo: Undo, context: Context) -> None:
+        """Skip the ids of an undone command, so that later items and claims keep theirs. This implements `KeepsIds`."""
+        self._numbers = max(self._numbers, undo.original_id("Queue.numbers", self._numbers))
+        self._claimed = max(self._claimed, undo.original_id("Queue.claims", self._claimed))
+
     def capture(self) -> object:
         """Return shallow copies of the items and claims for a snapshot. This takes about 30 ms per million items."""
         ends = [block.copy() for block in self._blocks.values()]
@@ -241,6 +242,24 @@ class Queue(Machine):
             self._set_end(claim, number, end)
         self._ready = sorted(self._values.keys() - set(self._claims.values()))
 
+    def __pop_available(self, context: Context) -> int | None:
+        """Remove the first available item's number from `_ready` and return it, or return None."""
+        self._expire_claims(context.monotonic)
+        ready = self._ready
+        if not ready:
+            return None
+        if context.undo is None or (number := context.undo.original_id("Queue.item", ready[0])) == ready[0]:
+            return heapq.heappop(ready)
+        # The client has processed the original item. Any other item would be removed without being processed.
+        self._put_back_expired(number >> _BLOCK_BITS, context.monotonic)
+        popped = []
+        while ready and ready[0] <= number:
+            popped.append(heapq.heappop(ready))
+        found = popped.pop() if number in popped else None
+        for earlier in popped:
+            heapq.heappush(ready, earlier)
+        return found
+
     def _ended_claims(self) -> Iterator[int]:
         """Return the ids of claims that count as expired but are still stored."""
         blocks = (self._blocks.get(block, _NO_CLAIMS) for block in set(self._expired))
@@ -254,7 +273,7 @@ class Queue(Machine):
         if not delay:
             heapq.heappush(self._ready, number)
             return
-        context.call_after(delay * 1000, Queue.return_due_items)
+        context.call_after(delay * 1000, Queue.return_due_items, keep_on_error=True)
         self._claims[-number] = number
         self._delayed_items += 1
         self._set_end(-number, number, context.monotonic + delay * 1000)
@@ -262,12 +281,12 @@ class Queue(Machine):
     def _end_claim_after(self, context: Context, claim: int, number: int, ttl: int) -> int:
         """Make a claim expire after `ttl` milliseconds, and return that moment as log time."""
         if context.has_timers:
-            context.call_after(ttl * 1000, Queue.return_due_items, name=f"Queue {claim}")
+            context.call_after(ttl * 1000, Queue.return_due_items, name=f"Queue {claim}", keep_on_error=True)
         self._set_end(claim, number, context.monotonic + ttl * 1000)
         return context.log_time + ttl * 1000
 
     def _end_claim(self, context: Context, claim: int) -> None:
-        context.cancel_timer(f"Queue {claim}")
+        context.cancel_timer(f"Queue {claim}", keep_on_error=True)
         self._remove_claim(claim)
 
     def _set_end(self, claim: int, number: int, end: int) -> None:

@@ -316,7 +316,8 @@ class Archive:
     ) -> list[RestoredMachine]:
         """Write all state machines as of a moment to a backup for `raftlog restore`.
 
-        The commands whose ids are in `without` are skipped, as if they had never been sent.
+        The commands whose ids are in `without` are skipped, as if they had never been sent, but later commands keep
+        their versions, tokens and claims. If later results change, `on_note` gets a warning.
 
         Example:
             archive.write_backup("shop.backup", "before sql:1234.0")
@@ -376,6 +377,13 @@ class Archive:
                 listed.id: RestoredMachine(name=listed.name, spec=listed.spec, before="", time=None)
                 for listed in cut.empty
             }
+        for changes in differences.values():
+            if changes.count:
+                self.history.warn_once(
+                    f"the undo changes the results or events of {changes.count:,} of the later commands of "
+                    f"{changes.machine}, and makes {changes.failing:,} fail that had succeeded: check the listed "
+                    "differences, and repeat the writes that you need"
+                )
         return [restored[group] for group in sorted(restored)]
 
     # -- for the command line
@@ -524,7 +532,6 @@ class Archive:
     ) -> Differences:
         """Replay `past` up to `last` without some commands, and compare it with a replay of all commands."""
         history, info = past.history, past.history.info_at(last)
-        past.take_out(without)
         with ExitStack() as stack:
             if (
                 use_archived
@@ -534,14 +541,17 @@ class Archive:
                 run = archived_run(
                     history.files, history.group, first, last, checked=self._checked, scratch=self._scratch
                 )
-                return compare(stack.enter_context(run), past, last)
+                return compare(stack.enter_context(run), past, last, without)
             # A ready-made state machine has no archived sources, but is installed with raftlog.
             is_ready_made = use_archived and info.spec.startswith("statemachines.")
             machine_class = (
                 ClassLoader(history.files).find(info) if is_ready_made else past.applier.class_versions.newest
             )
             return compare(
-                LocalRun(stack.enter_context(self.open(history, first, machine_class)), last), past, last
+                LocalRun(stack.enter_context(self.open(history, first, machine_class)), last),
+                past,
+                last,
+                without,
             )
 
 

@@ -103,6 +103,8 @@ ATTACHES_GROUPS = 9
 """The first level at which a state machine may have attached groups."""
 DROPS_EXPIRED_DATA = 10
 """The first level at which any entry removes expired idempotency keys, and `Sql` keeps no confirmed change."""
+KEEPS_EFFECTS = 10
+"""The first level at which the events and timers of ready-made state machines survive a subclass's declared error."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

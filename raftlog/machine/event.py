@@ -5,7 +5,7 @@ Users subclass `Event`. While an entry is applied, an `EventBuffer` encodes each
 """
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import is_dataclass
 from enum import Enum
 from functools import cache, lru_cache
@@ -284,7 +284,7 @@ class EventBuffer:
     Invariants: `rows` is sorted by position, and `size` is the approximate size of the rows in bytes.
     """
 
-    __slots__ = ("_command_size", "_encoders", "_kinds", "_ordinal", "_owner", "rows", "size")
+    __slots__ = ("_command_size", "_encoders", "_kept", "_kinds", "_ordinal", "_owner", "rows", "size")
 
     def __init__(self, owner: str, kinds: Sequence[type[AnyEvent]]) -> None:
         """Create a buffer for the state machine named `owner`, which may emit only the event types in `kinds`."""
@@ -292,11 +292,15 @@ class EventBuffer:
         self._kinds: Mapping[type[AnyEvent], str] = {kind: kind.__name__ for kind in kinds}
         self._encoders = {kind.__name__: encode for kind in kinds if (encode := _special_encoder(kind))}
         self.rows: list[Emitted] = []
+        self._kept: list[bool] = []
+        """For each row, whether the event survives a declared error."""
         self.size = 0
         self._ordinal = -1
         self._command_size = 0
 
-    def add_event(self, event: AnyEvent, key: str, index: Index, ordinal: int, level: int) -> None:
+    def add_event(
+        self, event: AnyEvent, key: str, index: Index, ordinal: int, level: int, is_kept: bool = False
+    ) -> None:
         """Encode an event for the feature level `level`, and append it.
 
         Raises:
@@ -330,6 +334,18 @@ class EventBuffer:
         self._command_size += size
         self.size += size
         rows.append(Emitted(index, ordinal, n, kind, key, body))
+        self._kept.append(is_kept)
+
+    def drop_rejected(self, ordinals: Container[int]) -> None:
+        """Drop the events of the commands that raised a declared error, except kept events. Call once per entry."""
+        rows: list[Emitted] = []
+        for row, is_kept in zip(self.rows, self._kept, strict=True):
+            if row.ordinal not in ordinals:
+                rows.append(row)
+            elif is_kept:  # a command's events are numbered from 0, without gaps
+                n = rows[-1].n + 1 if rows and rows[-1].ordinal == row.ordinal else 0
+                rows.append(msgspec.structs.replace(row, n=n))
+        self.rows = rows
 
     def room_for(self, ordinal: int) -> int:
         """Return the bytes that the command with this ordinal may still emit."""
@@ -340,12 +356,14 @@ class EventBuffer:
         """Remove the events of the command with this ordinal, which must be the last command that ran."""
         while self.rows and self.rows[-1].ordinal == ordinal:
             row = self.rows.pop()
+            self._kept.pop()
             self.size -= len(row.body) + len(row.key) + _ROW_OVERHEAD
         self._ordinal = -1
 
     def clear(self) -> None:
         """Empty the buffer for the next entry."""
         self.rows = []
+        self._kept.clear()
         self.size = 0
         self._ordinal = -1
 

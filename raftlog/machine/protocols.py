@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Literal, NamedTuple, Protocol, TypeAlias, runt
 
 from raftlog.core.ids import Micros
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.undo import Undo
 
 
 @runtime_checkable
@@ -148,6 +149,31 @@ class BindsToSessions(Protocol):
 
     def release_session_bindings(self, session: int, context: Any) -> bool:
         """Release what was bound to a session, and return whether there was anything. Runs before `session_ended`."""
+        ...
+
+
+@runtime_checkable
+class RepairsTimers(Protocol):
+    """A base class whose timers were dropped by its subclasses' declared errors below feature level 10."""
+
+    def repair_dropped_timers(self, due_of: Callable[[str], Micros | None], context: Any) -> None:
+        """Set the timers that the state needs. `due_of` finds a pending timer. Called once, when the level rises."""
+        ...
+
+
+class KeepsIds(Protocol):
+    """A state machine that takes ids from counters, and whose later ids must not shift if a command is undone.
+
+    Example:
+        def keep_original_ids(self, undo: Undo, context: Context) -> None:
+            self.last_ticket = max(self.last_ticket, undo.original_id("ticket", self.last_ticket))
+    """
+
+    def keep_original_ids(self, undo: Undo, context: Any) -> None:
+        """Raise each counter to its value in the original run. Called after every command of an undo's replays.
+
+        The method of each base class is called too, so do not call `super`.
+        """
         ...
 
 

@@ -14,19 +14,29 @@ from uuid import UUID
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import HAS_TIMERS, HAS_UNIQUE_IDS, KEEPS_TIME, KNOWS_CALLERS, LEVEL, SEEDS_BY_TIME
+from raftlog.core.versions import (
+    HAS_TIMERS,
+    HAS_UNIQUE_IDS,
+    KEEPS_EFFECTS,
+    KEEPS_TIME,
+    KNOWS_CALLERS,
+    LEVEL,
+    SEEDS_BY_TIME,
+)
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
 from raftlog.machine.serialization import MachineRefused, as_tuple
 from raftlog.machine.timer_requests import (
+    KeptTimerChange,
     TimerChange,
     encode_timer_call,
     microseconds_of_date,
     microseconds_of_delay,
     stored_name,
 )
+from raftlog.machine.undo import Undo
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
 
@@ -74,6 +84,7 @@ class Context:
         "log_time",
         "ordinal",
         "timer_changes",
+        "undo",
         "version",
     )  # fmt: skip
 
@@ -126,6 +137,8 @@ class Context:
         """The events emitted through this context, if it was created without an `outlet`."""
         self.timer_changes: list[TimerChange] = []
         """The timers set or cancelled through this context that the node has not processed yet."""
+        self.undo: Undo | None = None
+        """The source of the original ids while an archive is replayed `--without` commands. Always None on a node."""
 
     @property
     def session(self) -> int:
@@ -207,11 +220,14 @@ class Context:
             self._seeded_for = identity
         return self._random
 
-    def emit(self, event: AnyEvent, key: str = "") -> None:
+    def emit(self, event: AnyEvent, key: str = "", *, keep_on_error: bool = False) -> None:
         """Send an event to subscribers, who can filter events by a prefix of `key`.
 
         The event is sent once the command's whole entry is applied. A declared error discards the events of its
         command. After any other exception the events remain, like the command's other changes.
+
+        `keep_on_error` is for a base class that reports a change of its state: a subclass's command may raise a
+        declared error afterwards, which does not undo that change. The option takes effect from feature level 10.
 
         Raises:
             TypeError: the state machine's class does not declare this event type with `emits=`.
@@ -223,7 +239,14 @@ class Context:
         if self._outlet is None:
             self.emitted.append(event)
         else:
-            self._outlet.add_event(event, key, self.index, self.ordinal, self.level)
+            self._outlet.add_event(
+                event,
+                key,
+                self.index,
+                self.ordinal,
+                self.level,
+                keep_on_error and self.level >= KEEPS_EFFECTS,
+            )
 
     @property
     def event_room(self) -> int:
@@ -242,13 +265,14 @@ class Context:
         /,
         *args: object,
         name: str | None = None,
+        keep_on_error: bool = False,
     ) -> None:
         """Set a timer that runs the command `method(*args)` once, after `delay` microseconds of `monotonic` time.
 
         A timer never runs early, but may run late. A timer with a `name` replaces any pending timer of that name,
         and can be cancelled. Timers are replicated state, so they survive restarts and leader changes. A declared
-        error undoes the timer changes of its command. A byte-level state machine passes the whole encoded command
-        as `method`.
+        error undoes the timer changes of its command, except those with `keep_on_error` (see `emit`). A byte-level
+        state machine passes the whole encoded command as `method`.
 
         - All timers of a state machine share one set of names. Timers run in order of due time, and those with equal
           times in the order in which they were set.
@@ -270,7 +294,9 @@ class Context:
         Example:
             context.call_after(timedelta(minutes=10), self.release, seat, name=f"release {seat}")
         """
-        self._set_timer(self.monotonic + microseconds_of_delay(delay), method, args, name)
+        self._set_timer(
+            self.monotonic + microseconds_of_delay(delay), method, args, name, keep_on_error=keep_on_error
+        )
 
     def call_at(
         self,
@@ -295,10 +321,10 @@ class Context:
         due = microseconds_of_date(log_time) - (0 if trust_clock else self.left_out)
         self._set_timer(due, method, args, name, trusts_clock=bool(trust_clock))
 
-    def cancel_timer(self, name: str) -> None:
-        """Cancel the pending timer with this name, if there is one."""
+    def cancel_timer(self, name: str, *, keep_on_error: bool = False) -> None:
+        """Cancel the pending timer with this name, if there is one. `keep_on_error` works as in `emit`."""
         if self.has_timers:
-            self.timer_changes.append(TimerChange(self.ordinal, stored_name(name)))
+            self.timer_changes.append(self._change_type(keep_on_error)(self.ordinal, stored_name(name)))
 
     @property
     def has_timers(self) -> bool:
@@ -313,13 +339,18 @@ class Context:
         name: str | None,
         *,
         trusts_clock: bool = False,
+        keep_on_error: bool = False,
     ) -> None:
         if not self.has_timers:
             raise RuntimeError(
                 f"timers need feature level {HAS_TIMERS}, and the cluster is at {self.level}: upgrade all its members"
             )
         call, stored = encode_timer_call(method, args), None if name is None else stored_name(name)
-        self.timer_changes.append(TimerChange(self.ordinal, stored, call, due, trusts_clock, self.version))
+        change_type = self._change_type(keep_on_error)
+        self.timer_changes.append(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
+
+    def _change_type(self, keep_on_error: bool) -> type[TimerChange]:
+        return KeptTimerChange if keep_on_error and self.level >= KEEPS_EFFECTS else TimerChange
 
     def begin_again(self) -> None:
         """Discard the current command's events and timer changes and reset its random generator, after a rollback."""

@@ -34,6 +34,10 @@ class TimerChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The `Context.version` of the command that set the timer. The timer's call runs with this version."""
 
 
+class KeptTimerChange(TimerChange, frozen=True):
+    """A timer change that survives a declared error. Digests cover the fields, so this mark is not a field."""
+
+
 def stored_name(name: str) -> str:
     """Return the name under which a timer is stored. A long name is truncated and gets a hash as a suffix.
 

@@ -17,7 +17,7 @@ from raftlog.core.ids import Index, Micros
 from raftlog.machine.method import command, query
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import TIMERS, Context
-from raftlog.machine.timer_requests import TimerChange
+from raftlog.machine.timer_requests import TimerChange, stored_name
 from raftlog.machine.typed_machine import Machine, method_name_in
 
 TimerKey: TypeAlias = str | int
@@ -76,6 +76,8 @@ class Timers(Machine):
     @command
     def fire(self, context: Context, key: TimerKey, method: str) -> None:
         """Remove a timer so that its call runs, if it is still pending and due. `method` only helps log readers."""
+        if context.undo is not None and isinstance(key, int):
+            key = context.undo.timer_number(key)
         timer = self._by_key.get(key)
         if timer is not None and self.log_time_of(timer) <= context.log_time:
             self._remove(key)
@@ -114,6 +116,16 @@ class Timers(Machine):
 
     def __len__(self) -> int:
         return len(self._by_key)
+
+    @property
+    def last_number(self) -> int:
+        """The number of the timer that was set last."""
+        return self._numbers
+
+    def due_of(self, name: str) -> Micros | None:
+        """Return the due time of the timer with this name on that timer's clock, or None if there is none."""
+        timer = self._by_key.get(stored_name(name))
+        return None if timer is None else timer.due
 
     def are_held(self, restored_at: Index) -> bool:
         """Return whether the timers are paused until `resume`, given the cluster's `Membership.restored_at`.

@@ -25,6 +25,7 @@ from raftlog import (
     NotDivisible,
     Owns,
     QuotaUsage,
+    Undo,
     command,
     query,
 )
@@ -235,7 +236,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     Invariants:
     - `_keys` contains exactly the keys of `_items`.
-    - `_version` increases with each write and deletion, and no value has a higher version.
+    - `_version` increases with each write and deletion, and no value has a higher version. Only a change that
+      happens because another command was undone shares the version of the change before it.
     - Every key in `_expiring` has a timer. No key has both a TTL and a lease.
     - After a bulk deletion, `_items` is the view `__backlog` until a timer has reclaimed the deleted keys. Only
       those keys may be in `_expiring` or in a lease without being in `_items`.
@@ -319,13 +321,15 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             if self._expiring or self.__lease_of:
                 was_temporary = self.__is_temporary(key)
                 self._cancel_expiry(context, key)
-        self._version = version = self._version + 1
+        self._version = version = (
+            self._version + 1 if context.undo is None else self.__next_version(context, key)
+        )
         items[key] = Versioned(value, version)
         if self.__history is not None and self.__history.add(
             Write(version, context.log_time, context.left_out, key, value, old, was_temporary)
         ):
             self.__check_history(context, self.__history)
-        context.emit(Changed(key, value, version), key)
+        context.emit(Changed(key, value, version), key, keep_on_error=True)
         return version
 
     @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
@@ -463,7 +467,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """
         _require_level(context)
         self.__require_room(context, _TIMER_OVERHEAD)
-        self._version += 1  # versions make good ids: none is used twice, even after a restore
+        # Versions make good ids: none is used twice, even after a restore.
+        self._version = self.__next_unshared_version(context, "lease")
         self.__leases[self._version] = _Lease(ttl, 0, SortedList())
         self.__extend_lease(context, self._version)
         return self._version
@@ -492,14 +497,14 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Free some deleted keys, and emit their `Changed` events. A timer calls this; clients do not need to."""
         if (view := self.__backlog) is None:
             return
-        context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER)
+        context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER, keep_on_error=True)
         if context.entry_event_bytes > _BUSY_ENTRY_BYTES:
             return
         for key in view.pop_backlog(self._reclaimed_per_command):
             self.__reclaim(context, key)
         if not view.backlog:
             self._items, self.__backlog = view.stored, None
-            context.cancel_timer(_RECLAIM_TIMER)
+            context.cancel_timer(_RECLAIM_TIMER, keep_on_error=True)
 
     @query(shard_by="key")
     def get(self, key: str) -> Versioned | None:
@@ -800,6 +805,34 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self.__history.bounds.gaps += ((self._version, context.log_time),)
         self._version = max(self._version, context.log_time)
 
+    def keep_original_ids(self, undo: Undo, context: Context) -> None:
+        """Skip the versions of an undone command, so that later writes keep theirs. This implements `KeepsIds`."""
+        if (version := undo.original_id("KeyValue", self._version)) > self._version:
+            self.__adopt_default_quota(context)
+            self._version = version
+
+    def repair_dropped_timers(self, due_of: Callable[[str], int | None], context: Context) -> None:
+        """Set the timers that a subclass's declared errors have dropped below feature level 10."""
+        if type(self) is KeyValue:
+            return
+
+        def set_timer(name: str, due: int, method: Callable[..., object], *args: object) -> None:
+            if due_of(name) != due:
+                context.call_after(due - context.monotonic, method, *args, name=name, keep_on_error=True)
+
+        stored = self._items if self.__backlog is None else self.__backlog.stored
+        for key in sorted(self._expiring):
+            if key in stored:
+                set_timer(f"KeyValue {key}", self._expiring[key][0], KeyValue.remove_expired_key, key)
+            else:  # the subclass rejected the write
+                del self._expiring[key]
+        for id in sorted(id for id in self.__leases if id > 0):
+            set_timer(f"{_LEASE_TIMER} {id}", self.__leases[id].deadline, KeyValue.kv_expire_lease, id)
+        if self.__backlog is not None:
+            set_timer(_RECLAIM_TIMER, context.monotonic, KeyValue.kv_reclaim)
+        if self.__history is not None:
+            set_timer(_HISTORY_TIMER, context.monotonic, KeyValue.kv_trim_history)
+
     def keep_keys(self, owns: Owns) -> None:
         """Drop the keys that a split gives to other shards, with their TTLs and past versions.
 
@@ -930,13 +963,14 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             if isinstance(operation, Put):
                 key = operation.key
                 write = self.__replace if self._expiring or self.__lease_of else self._write
-                results.append(Written(write(context, key, operation.value)))
-                if operation.ttl is not None:
-                    self._expire_after(context, key, operation.ttl)
-                elif operation.lease is not None:
-                    self.__attach(key, operation.lease)
-                elif operation.session:
-                    self.__attach(key, -context.session)
+                old = self._items.get(key)
+                try:
+                    results.append(Written(write(context, key, operation.value)))
+                except Exception:  # a subclass's `_write` may raise after it has stored the value
+                    if context.level >= _KEPT_EXPIRY_LEVEL and self._items.get(key, old) is not old:
+                        self.__set_expiry(context, operation)
+                    raise
+                self.__set_expiry(context, operation)
                 continue
             match operation:
                 case Get(key):
@@ -957,6 +991,14 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                     page = first_page(self._keys_from(prefix, after), self._items.__getitem__, prefix, limit)
                     results.append(Scanned(page.items, page.after))
         return results
+
+    def __set_expiry(self, context: Context, put: Put) -> None:
+        if put.ttl is not None:
+            self._expire_after(context, put.key, put.ttl)
+        elif put.lease is not None:
+            self.__attach(put.key, put.lease)
+        elif put.session:
+            self.__attach(put.key, -context.session)
 
     def __validate(self, context: Context, operations: Sequence[Operation]) -> int:
         """Raise the error that any of the operations would run into, and return the bytes that their events need."""
@@ -1011,6 +1053,21 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self.__require_lease(put.lease)
         elif put.session and not context.has_own_session:
             raise NoSession(put.key)
+
+    # Versions
+
+    def __next_version(self, context: Context, key: str, *, is_removal: bool = False) -> int:
+        """Return the version for a change of a key. In an undo, a new change takes no version from later changes."""
+        if context.undo is None:
+            return self._version + 1
+        purpose = f"KeyValue.{'remove' if is_removal else 'write'} {key}"
+        return max(self._version, context.undo.original_id(purpose, self._version + 1), 1)
+
+    def __next_unshared_version(self, context: Context, purpose: str) -> int:
+        version = self._version + 1
+        if context.undo is None:
+            return version
+        return max(version, context.undo.original_id(f"KeyValue.{purpose}", version))
 
     # Accounting
 
@@ -1088,12 +1145,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Drop some versions that exceed the limits, and set the timer for the next."""
         history = self.__history
         if history is not None and not history.trim(5 * self._reclaimed_per_command, context.monotonic):
-            context.call_after(0, KeyValue.kv_trim_history, name=_HISTORY_TIMER)
+            context.call_after(0, KeyValue.kv_trim_history, name=_HISTORY_TIMER, keep_on_error=True)
         elif history is not None and (expiry := history.next_expiry) is not None:
             delay = max(expiry - context.monotonic, _MIN_TRIM_INTERVAL)
-            context.call_after(delay, KeyValue.kv_trim_history, name=_HISTORY_TIMER)
+            context.call_after(delay, KeyValue.kv_trim_history, name=_HISTORY_TIMER, keep_on_error=True)
         else:
-            context.cancel_timer(_HISTORY_TIMER)
+            context.cancel_timer(_HISTORY_TIMER, keep_on_error=True)
 
     # Leases
 
@@ -1104,7 +1161,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def __extend_lease(self, context: Context, id: int) -> None:
         lease = self.__leases[id]
-        context.call_after(lease.ttl * 1000, KeyValue.kv_expire_lease, id, name=f"{_LEASE_TIMER} {id}")
+        context.call_after(
+            lease.ttl * 1000, KeyValue.kv_expire_lease, id, name=f"{_LEASE_TIMER} {id}", keep_on_error=True
+        )
         lease.deadline = context.monotonic + lease.ttl * 1000
 
     def __attach(self, key: str, id: int) -> None:
@@ -1130,7 +1189,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             count = self.__delete_later(context, cut_keys(self._keys, keys), prefix, whole=False)
         del self.__leases[id]
         if id > 0:
-            context.cancel_timer(f"{_LEASE_TIMER} {id}")
+            context.cancel_timer(f"{_LEASE_TIMER} {id}", keep_on_error=True)
         return count
 
     def __entry(self, key: str, *, keys_only: bool) -> Entry:
@@ -1177,12 +1236,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Leave keys that were cut from the index to the timer, and return their number."""
         if runs:
             if self.__backlog is None:
-                context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER)
+                context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER, keep_on_error=True)
             self.__add_to_backlog(runs)
-            self._version += 1
+            self._version = self.__next_unshared_version(context, f"bulk {prefix}")
             if self.__history is not None:
                 self.__record_deletion(context, self.__history, list(chain.from_iterable(runs)))
-            context.emit(BulkDeleted(prefix, whole, self._version), prefix)
+            context.emit(BulkDeleted(prefix, whole, self._version), prefix, keep_on_error=True)
         return sum(map(len, runs))
 
     def __add_to_backlog(self, runs: list[list[str]]) -> None:
@@ -1203,15 +1262,32 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def __replace(self, context: Context, key: str, value: bytes, ttl: int | None = None) -> int:
         """Write a value, and end the key's earlier TTL, lease or session."""
-        self.__was_temporary = self.__is_temporary(key)
+        old, expiry, lease = self._items.get(key), self._expiring.get(key), self.__lease_of.get(key)
+        self.__was_temporary = expiry is not None or lease is not None
         try:
             if ttl is None:
                 self._cancel_expiry(context, key)
             else:
                 self._expire_after(context, key, ttl)  # first: it raises while the cluster has no timers
             return self._write(context, key, value)
+        except Exception:
+            # A subclass's `_write` has rejected the value, so the old value keeps its own expiry.
+            if context.level >= _KEPT_EXPIRY_LEVEL and self._items.get(key) is old:
+                self._cancel_expiry(context, key)
+                if old is not None and expiry is not None:
+                    self.__expire_at(context, key, expiry)
+                elif old is not None and lease is not None:
+                    self.__attach(key, lease)
+            raise
         finally:
             self.__was_temporary = None
+
+    def __expire_at(self, context: Context, key: str, expiry: tuple[int, int]) -> None:
+        delay = expiry[0] - context.monotonic
+        context.call_after(
+            delay, KeyValue.remove_expired_key, key, name=f"KeyValue {key}", keep_on_error=True
+        )
+        self._expiring[key] = expiry
 
     # Single keys. Subclasses call and override these methods.
 
@@ -1225,12 +1301,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__reclaim(context, key)  # now: later it would cancel the new expiry
         if self.__lease_of:
             self.__detach(key)
-        context.call_after(ttl * 1000, KeyValue.remove_expired_key, key, name=f"KeyValue {key}")
-        self._expiring[key] = context.monotonic + ttl * 1000, context.log_time + ttl * 1000
+        self.__expire_at(context, key, (context.monotonic + ttl * 1000, context.log_time + ttl * 1000))
 
     def _cancel_expiry(self, context: Context, key: str) -> None:
         if self._expiring.pop(key, None) is not None:
-            context.cancel_timer(f"KeyValue {key}")
+            context.cancel_timer(f"KeyValue {key}", keep_on_error=True)
         elif self.__lease_of:
             self.__detach(key)
 
@@ -1249,23 +1324,23 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             elif not self._version:
                 self.__adopt_default_quota(context)
             self._keys.add(key)
-        self._version = version = self._version + 1
+        self._version = version = self.__next_version(context, key)
         self._items[key] = Versioned(value, version)
         self.__bytes += len(value) + (KEY_OVERHEAD + len(key) if old is None else -len(old.value))
         if self.__history is not None:
             self.__record_change(context, key, value, old)
-        context.emit(Changed(key, value, version), key)
+        context.emit(Changed(key, value, version), key, keep_on_error=True)
         return version
 
     def _remove(self, context: Context, key: str) -> None:
-        self._version += 1
+        self._version = self.__next_version(context, key, is_removal=True)
         old = self._items.pop(key)
         self._keys.remove(key)
         self.__bytes -= stored_size(key, old)
         if self.__history is not None and key != self.__reclaiming:
             self.__record_change(context, key, None, old)
         self._cancel_expiry(context, key)
-        context.emit(Changed(key, None, self._version), key)
+        context.emit(Changed(key, None, self._version), key, keep_on_error=True)
 
     def _keys_from(self, prefix: str, after: str | None) -> Iterator[str]:
         if after is None or after < prefix:
@@ -1277,6 +1352,8 @@ _LEVEL = 7
 """The first feature level with transactions, leases and bulk deletion."""
 _HISTORY_LEVEL = 9
 """The first feature level with past versions and quotas."""
+_KEPT_EXPIRY_LEVEL = 10
+"""The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)
 _TIMER_OVERHEAD = 800
 """The bytes that a TTL or a lease counts towards the quota."""

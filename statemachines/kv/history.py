@@ -113,7 +113,7 @@ class History:
 
     Invariants:
 
-    - From `start` on, `log` has every change after `bounds.oldest`, ordered by version and key.
+    - From `start` on, `log` has every change after `bounds.oldest`, ordered by version.
     - `chains` has the writes of `log` by key, and `bulks` has its other items. Snapshots share the items, so
       no item is changed in place.
     - `removed` has exactly the keys whose chain ends with a deletion.
@@ -231,6 +231,8 @@ class History:
     def erase(self, key: str, current: Versioned | None) -> int:
         """Blank all values of a key except the current one, and return their number."""
         count = 0
+        newest_first = reversed(self.chains.get(key, ()))
+        kept = current and next((write for write in newest_first if write.version == current.version), None)
 
         def blank(previous: Versioned) -> Versioned:
             nonlocal count
@@ -240,7 +242,7 @@ class History:
 
         def erased(write: Write) -> Write:
             previous = write.previous and blank(write.previous)
-            if write.value is None or (current is not None and current.version == write.version):
+            if write.value is None or write is kept:
                 return replace(write, previous=previous)
             return replace(write, previous=previous, value=b"", is_erased=True)
 

@@ -93,13 +93,16 @@ class PastReader:
         history, page = self.history, _Changes(limit)
         reached = self.resolve(version if after is None else version - 1)
         first = bisect_right(history.log, reached, history.start, key=version_of)
-        for at in range(first, len(history.log)):
-            item = history.log[at]
-            if at - first >= MAX_STEPS and item.version > reached:
+        steps = 0
+        for _, group in groupby(map(history.log.__getitem__, range(first, len(history.log))), version_of):
+            if steps >= MAX_STEPS:
                 return ChangePage(tuple(page.changes), reached, None, True)
-            reached = item.version
+            items = list(group)
+            reached, steps = items[0].version, steps + len(items)
             start = prefix if after is None or reached > version else max(prefix, after + "\0")
-            for write in _writes(item, prefix, start):
+            # Pages continue by key, but the changes that an undo has added to a version are in the order of time.
+            runs = [_writes(item, prefix, start) for item in items]
+            for write in runs[0] if len(runs) == 1 else heapq.merge(*runs, key=attrgetter("key")):
                 if not page.add(write):
                     last = page.changes[-1]
                     return ChangePage(
@@ -175,7 +178,7 @@ class PastReader:
             else None
         )
         for bulk in self.history.bulks:
-            if bulk.version > version and (change is None or bulk.version < change.version):
+            if bulk.version > version and (change is None or bulk.version <= change.version):
                 change = bulk.find(key) or change
         if change is None:
             return (stored := self.items.get(key)), stored is not None and self.is_temporary(key)
@@ -243,8 +246,11 @@ class _Changes:
         """Add a change, or return False if the page is full."""
         if write.is_erased:
             return True
-        if len(self.changes) == self._limit or self._size > PAGE_BYTES:
-            return False
+        if len(self.changes) >= self._limit or self._size > PAGE_BYTES:
+            # After an undo, a key can change twice at one version. No page can begin between those changes.
+            last = self.changes[-1]
+            if (last.version, last.key) != (write.version, write.key):
+                return False
         previous = _unless_erased(write.previous)
         self.changes.append(Change(write.key, write.value, write.version, write.time, previous))
         self._size += len(write.key) + len(write.value or b"") + len(previous.value if previous else b"")

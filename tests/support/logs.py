@@ -1,6 +1,7 @@
 """Builders of log entries and commands, for tests that feed a state machine without a cluster."""
 
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 
@@ -12,7 +13,8 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Result
 from raftlog.machine.sessions import Sessions
-from raftlog.machine.state_machine import MACHINE, SESSIONS
+from raftlog.machine.state_machine import MACHINE, SESSIONS, StateMachine
+from raftlog.machine.timer_table import TICK, command_to_fire
 
 
 class Log:
@@ -42,6 +44,29 @@ class Log:
             create_entry(group=self.group, at=at, kind=kind, log_time=log_time, payload=payload)
         )
         return self.entries[-1]
+
+
+class Replica:
+    """An applier with its log, which fires timers as a leader would."""
+
+    def __init__(self, machine: type[StateMachine], *, level: int = LEVEL) -> None:
+        self.log = Log()
+        self.applier = Applier(machine, versions=Versions(level))
+
+    @property
+    def state(self) -> Any:
+        return self.applier.machine
+
+    def call(self, method: Any, *args: object) -> Result:
+        """Apply a command in an entry of its own."""
+        [result] = self.applier.apply(self.log.entry(sessionless(encode_call(method, *args))))
+        return result
+
+    def pass_time(self, micros: int) -> None:
+        """Advance the log time, and fire the timers that are due."""
+        self.applier.apply(self.log.entry(TICK, step=micros))
+        while due := self.applier.timers.due_by(self.applier.log_time, 100):
+            self.applier.apply(self.log.entry(*map(command_to_fire, due)))
 
 
 def sessionless(body: bytes, *, machine: int = MACHINE, version: int = 1) -> Command:

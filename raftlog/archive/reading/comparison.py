@@ -7,7 +7,7 @@ versions of a class have the same module names, so a reference that uses archive
 
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import chain, islice
 from pathlib import Path
@@ -23,11 +23,13 @@ from raftlog.archive.reading.class_loader import ClassLoader
 from raftlog.archive.reading.commands import PastCommand, describe
 from raftlog.archive.reading.history import History
 from raftlog.archive.reading.past import Past, ReplayedEntry
+from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
+from raftlog.machine.undo import CommandIds, OriginalRun, UndoneRun
 from raftlog.upgrade.diff import Differ, Difference
 from raftlog.upgrade.replay import Answer, answer_of
 from raftlog.upgrade.schema import Schema, schema_of
@@ -64,6 +66,8 @@ class Differences(msgspec.Struct, kw_only=True):
     count: int = 0
     """The number of commands whose result or events differ."""
     unapproved: int = 0
+    failing: int = 0
+    """The number of commands that had succeeded, and that fail in the replay."""
     changed: list[Changed] = []
     """The first `MAX_LISTED` commands that differ."""
     parts: list[str] = []
@@ -81,6 +85,7 @@ class Differences(msgspec.Struct, kw_only=True):
         self.commands += shard.commands
         self.count += shard.count
         self.unapproved += shard.unapproved
+        self.failing += shard.failing
         self.changed = sorted(self.changed + shard.changed, key=lambda change: change.command.time)[
             :MAX_LISTED
         ]
@@ -92,6 +97,8 @@ class EntryOutcome(msgspec.Struct, frozen=True, array_like=True):
 
     results: list[Result]
     events: list[Emitted]
+    ids: list[CommandIds] = []
+    """The ids that the commands gave out, after `Reference.record_ids`."""
 
 
 class CommandOutcome(msgspec.Struct, frozen=True):
@@ -109,6 +116,10 @@ class Reference(Protocol):
         """Return the schema of the reference's state machine class."""
         ...
 
+    def record_ids(self) -> None:
+        """Include the commands' ids in all further outcomes."""
+        ...
+
     def outcomes(self) -> list[EntryOutcome]:
         """Replay the next few entries and return their outcomes. Return an empty list at the end."""
         ...
@@ -122,20 +133,29 @@ class Reference(Protocol):
         ...
 
 
-def compare(reference: Reference, past: Past[Any], end: Position) -> Differences:
+def compare(
+    reference: Reference, past: Past[Any], end: Position, without: Sequence[CommandId] = ()
+) -> Differences:
     """Replay `past` and `reference` from the same position up to `end`, and return their differences.
 
-    Raises ArchiveError.
+    `past` skips the commands in `without`, and its other commands keep their original ids. Raises ArchiveError.
     """
     start, replay, differences = past.position, LocalRun(past, end), Differences(machine=past.history.name)
     schemas = reference.declared(), replay.declared()
     differ, outcomes = Differ(*schemas), chain.from_iterable(iter(reference.outcomes, []))
-    for step in past.steps(end):
+    undo, steps = UndoneRun(), past.steps(end)
+    if without:
+        reference.record_ids()
+        past.take_out(without)
+        past.applier.begin_undo(undo)
+    for was in outcomes:
+        undo.add_ids(was.ids)
+        step = next(steps)
         first = start.ordinal if step.entry.index == start.index else 0
         differences.commands += len(step.results) - first
         now = EntryOutcome(list(step.results), list(past.applier.emitted))
         # Compare bytes first, which is cheap. Decode only what differs: two encodings may still mean the same.
-        for ordinal, old, new in _differing_outcomes(step, first, next(outcomes), now):
+        for ordinal, old, new in _differing_outcomes(step, first, was, now):
             if (
                 difference := _first_difference(differ, reference.explain(old), replay.explain(new))
             ) is not None:
@@ -155,6 +175,7 @@ def compare(reference: Reference, past: Past[Any], end: Position) -> Differences
                     approved=len({call.revision for call in calls}) > 1,
                 )
                 differences.add(changed)
+                differences.failing += old.result.kind is Kind.OK and new.result.kind is not Kind.OK
     before, after = reference.parts(), replay.parts()
     differences.parts = [
         part for part in sorted({*before, *after} - {*_BOOKKEEPING}) if before.get(part) != after.get(part)
@@ -170,6 +191,10 @@ class LocalRun:
         self._steps = past.steps(end)
         self._declared = schema_of(past.applier.class_versions.newest)
         self._typed_dicts = self._declared.typed_dicts
+        self._original = OriginalRun()
+
+    def record_ids(self) -> None:
+        self._past.applier.begin_undo(self._original)
 
     def declared(self) -> Schema:
         return self._declared
@@ -177,7 +202,7 @@ class LocalRun:
     def outcomes(self) -> list[EntryOutcome]:
         applier = self._past.applier
         return [
-            EntryOutcome(list(step.results), list(applier.emitted))
+            EntryOutcome(list(step.results), list(applier.emitted), self._original.pop_ids())
             for step in islice(self._steps, _ENTRIES_PER_MESSAGE)
         ]
 
@@ -219,6 +244,9 @@ class _RemoteRun:
 
     def declared(self) -> Schema:
         return self._call(_Request("declared"), Schema)
+
+    def record_ids(self) -> None:
+        self._call(_Request("record_ids"), type(None))
 
     def outcomes(self) -> list[EntryOutcome]:
         return self._call(_Request("outcomes"), list[EntryOutcome])
@@ -284,7 +312,7 @@ def _differing_outcomes(
     step: ReplayedEntry, first: int, was: EntryOutcome, now: EntryOutcome
 ) -> Iterator[tuple[int, CommandOutcome, CommandOutcome]]:
     """Yield the commands of an entry whose encoded outcomes differ, except for commands that the replay skipped."""
-    if was == now:
+    if was.results == now.results and was.events == now.events:
         return
     old_events, new_events = _by_ordinal(was.events), _by_ordinal(now.events)
     for ordinal in range(first, len(now.results)):

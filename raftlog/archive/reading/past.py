@@ -235,7 +235,10 @@ class Past(Generic[M]):
             raise self._mismatch_error()
 
     def take_out(self, commands: Sequence[CommandId]) -> None:
-        """Skip these commands during the replay, and stop verifying digests. None may be in a partly applied entry."""
+        """Skip these commands during the replay, and stop verifying digests. None may be in a partly applied entry.
+
+        This alone shifts the ids of later commands. `Archive.replay` and `write_backup` keep those ids.
+        """
         assert self._open_entry is None or all(
             command.entry != self._open_entry.id for command in commands
         ), "cannot skip a command of a partly applied entry"

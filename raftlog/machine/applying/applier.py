@@ -30,6 +30,7 @@ from raftlog.core.versions import (
     FILLS_DEFAULTS,
     HAS_HANDLERS,
     HAS_TIMERS,
+    KEEPS_EFFECTS,
     KEEPS_TIME,
     LEVEL,
     SHARES_FILES,
@@ -82,6 +83,7 @@ from raftlog.machine.state_machine import (
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.timer_table import Timers
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.undo import Undo
 from raftlog.util.text import describe_error
 
 _UPGRADE_RETRY_AFTER: Micros = 100_000
@@ -299,6 +301,10 @@ class Applier:
         if sealed_by is not None:
             self._runner.seal = Seal(sealed_by, 0, at, log_time, self.versions, self.versions.command_version)
 
+    def begin_undo(self, undo: Undo) -> None:
+        """Let `undo` record or supply the ids of all further commands. Only for point-in-time recovery."""
+        self._runner.undo = undo
+
     def adopt_group_list(self, listed: GroupList) -> None:
         """Replace the group list if `listed` is newer. Only for the initial state of a new cluster."""
         if listed.changes > self.group_list.changes:
@@ -484,11 +490,11 @@ class Applier:
         self.digest = xxhash.xxh3_64_intdigest(_encode_results(results), seed)
         runner = self._runner
         if rows := runner.event_buffer.rows:
-            # Drop the events of commands that raised a declared error: those commands count as not having happened.
             if not TAKES_EFFECT.issuperset(map(_kind, results)):
-                runner.event_buffer.rows = rows = [
-                    row for row in rows if results[row.ordinal].kind in TAKES_EFFECT
-                ]
+                runner.event_buffer.drop_rejected(
+                    {ordinal for ordinal, result in enumerate(results) if result.kind not in TAKES_EFFECT}
+                )
+                rows = runner.event_buffer.rows
             self.digest = xxhash.xxh3_64_intdigest(_encode_results(rows), self.digest)
             if runner.outbox.queues:
                 runner.outbox.add_events(rows, entry.log_time)
@@ -504,10 +510,20 @@ class Applier:
         self._entry = None
         runner.commands = ()
         if entry.kind is EntryKind.MEMBERSHIP:
+            level = self.versions.level
             self._change_versions(decode_membership(entry.payload).versions)
+            self._repair_timers(level)
         elif (change := runner.seal_change) is not None:
             runner.seal_change = None
             self._change_seal(change)
+
+    def _repair_timers(self, previous_level: int) -> None:
+        """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""
+        if previous_level < KEEPS_EFFECTS <= self.versions.level and self.seal is None:
+            context = self._runner.context  # a migration may just have replaced the context
+            context.index, context.log_time = self.applied.index, self.log_time
+            context.left_out, context.version = self._clock_offset, self.versions.command_version
+            self._runner.repair_timers()
 
     def _change_seal(self, change: SealChange) -> None:
         runner, seal, versions = self._runner, self.seal, self.versions
@@ -529,6 +545,7 @@ class Applier:
             self._skip_time(self.log_time - seal.log_time)
             self._set_log_time(self.log_time)
             self._change_versions(Versions(versions.level, seal.command_version))
+            self._repair_timers(seal.versions.level)
         elif change.action is SealAction.RELEASE:
             runner.seal = msgspec.structs.replace(seal, is_released=True)
             runner.sessions, runner.timers = Sessions(self._limits), Timers()

@@ -31,6 +31,7 @@ from raftlog.machine.protocols import (
     HasCheckpoints,
     LogClock,
     ReadsLogClock,
+    RepairsTimers,
     SharesFiles,
 )
 from raftlog.machine.result import Kind, Result, refusal
@@ -47,9 +48,10 @@ from raftlog.machine.state_machine import (
     Context,
     StateMachine,
 )
-from raftlog.machine.timer_requests import TimerChange
+from raftlog.machine.timer_requests import KeptTimerChange, TimerChange
 from raftlog.machine.timer_table import Timer, Timers, describe_timer_command
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
+from raftlog.machine.undo import Undo
 
 R = TypeVar("R")
 
@@ -127,6 +129,7 @@ class CommandRunner:
         self.commands: Sequence[Command] = ()
         self.skips: Sequence[int] = ()
         """The ordinals of the current entry's commands that operators have voted to skip."""
+        self.undo: Undo | None = None
         self.results: list[Result] = []
         self.timer_changes: list[TimerChange] = []
         """The current entry's timer changes that have been applied to the timer table."""
@@ -188,7 +191,10 @@ class CommandRunner:
                 end, session = self._admit_batch(commands, start, index)
             # Without a batch, take the general path, which also handles retries and built-in state machines.
             if end - start < 2:
-                self._run_one(first, start, index, results)
+                if self.undo is None:
+                    self._run_one(first, start, index, results)
+                else:
+                    self._run_in_undo(self.undo, start, index)
                 is_over = start + 1 == pace.due and pace.check_deadline(start + 1, deadline)
                 continue
             while not is_over and len(results) < end:
@@ -216,6 +222,7 @@ class CommandRunner:
             or version > self._class_versions.version
             or version == MALFORMED_VERSION
             or self.skips
+            or self.undo is not None
             or self._isolated
             or self.seal is not None
         ):
@@ -290,16 +297,33 @@ class CommandRunner:
             self.sessions.keys.store(command, result, self.sessions.time, self.context.level)
         results.append(result)
 
+    def _run_in_undo(self, undo: Undo, ordinal: int, index: Index) -> None:
+        """Run one command while `undo` records or supplies its ids, then align the counters (`KeepsIds`)."""
+        self.context.undo = undo
+        self._run_one(self.commands[ordinal], ordinal, index, self.results)
+        self._apply_timer_changes()
+        self.context.undo = None
+        for base in type(self.machine).__mro__:
+            if (keep_ids := vars(base).get("keep_original_ids")) is not None:
+                keep_ids(self.machine, undo, self.context)
+        undo.end_command()
+
     def _call(self, method: Callable[..., R], *args: object) -> R:
         return method(*args) if self._isolated is None else self._isolated(method, *args)
 
     def _apply_timer_changes(self) -> None:
-        """Apply the pending timer changes to the timer table, except those of commands that raised a declared error."""
+        """Apply the pending timer changes to the timer table, except those that a declared error drops."""
         context, results = self.context, self.results
         for change in context.timer_changes:
-            if change.ordinal >= len(results) or results[change.ordinal].kind in TAKES_EFFECT:
+            if (
+                change.ordinal >= len(results)
+                or results[change.ordinal].kind in TAKES_EFFECT
+                or type(change) is KeptTimerChange
+            ):
                 self.timers.change(change, context.index)
                 self.timer_changes.append(change)
+                if context.undo is not None and change.name is None:
+                    context.undo.add_timer(self.timers.last_number)
         context.timer_changes.clear()
 
     def _run_on_timers(self, command: Command, ordinal: int) -> Result:
@@ -367,15 +391,24 @@ class CommandRunner:
             self._on_fault(FaultReport(context.index, context.ordinal, method, error, has_caller=False))
 
     def begin_history(self) -> None:
-        """Call `StateMachine.begin_history` in an entry without commands. An exception is handled as in a command.
+        """Call `StateMachine.begin_history` in an entry without commands. Raises ApplyStopped."""
+        self._run_hook("begin_history")
+
+    def repair_timers(self) -> None:
+        """Let a state machine that `RepairsTimers` do so, after the commands of an entry. Raises ApplyStopped."""
+        if isinstance(self.machine, RepairsTimers):
+            self._run_hook("repair_dropped_timers", self.timers.due_of)
+
+    def _run_hook(self, name: str, *args: object) -> None:
+        """Call a method of the state machine with the context. An exception is handled as in a command.
 
         Raises:
             ApplyStopped: a local failure, such as a lack of memory, prevents this node from continuing.
         """
-        context, method = self.context, f"{self.machine.name}.begin_history"
+        context, method = self.context, f"{self.machine.name}.{name}"
         context.ordinal = context.session = 0
         try:
-            self._call(self.machine.begin_history, context)
+            self._call(getattr(self.machine, name), *args, context)
         except BaseException as error:
             if stops_applying(error, context.level):
                 self.stopped = ApplyStopped(context.index, 0, method, error)

@@ -15,6 +15,7 @@ from raftlog.core.entry import Command
 from raftlog.machine.calls import encode_call
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
+from statemachines.kv import KeyValue
 from tests.raftlog.archive.samples import SAMPLE_ARCHIVE
 from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, counted, damage_in
 from tests.support.cluster import (
@@ -147,10 +148,25 @@ def test_without_one_command_what_came_after_it_stays(shop, tmp_path) -> None:
         (every[8], "the error SoldOut", "0"),
     ]
     assert found.parts == []
-    [restored] = archive.write_backup(tmp_path / "b", without=[every[-2]])
+    assert archive.replay(without=[every[0]]).failing == 7
+    with pytest.warns(UserWarning, match="of 1 of the later commands of shop, and makes 0 fail"):
+        [restored] = archive.write_backup(tmp_path / "b", without=[every[-2]])
     assert (restored.differences.count, restored.differences.parts) == (1, ["steps", "stock"])
     with pytest.raises(ArchiveError, match="not a command from before that moment"):
         archive.write_backup(tmp_path / "c", f"before {every[3]}", without=[every[3]])
+
+
+@cluster_test(machine=KeyValue)
+async def test_an_undo_keeps_the_versions_of_other_keys(world: SimulatedCluster, tmp_path) -> None:
+    updates = [encode_call(KeyValue.set_if_version, "visits", version, b"") for version in (0, 2, 3)]
+    bodies = [encode_call(KeyValue.put, "color", b"mistake"), *updates]
+    async with archiving(world, tmp_path / "a"):
+        await submit(node_of(leader_of(world)), [Command(0, 0, 0, 1, 1, each) for each in bodies]).wait()
+        await asyncio.sleep(2)
+    archive = Archive(tmp_path / "a")
+    mistake, *later = archive.commands()
+    assert [each.answer for each in later] == [2, 3, 4]
+    assert archive.replay(without=[mistake.id]).count == 0
 
 
 def test_a_class_that_answers_otherwise_than_the_cluster_did_is_found_out(shop) -> None:

@@ -84,7 +84,8 @@ async def test_the_order_in_which_omitted_commands_are_named_does_not_matter(
     archive = Archive(tmp_path / "archive")
     first, *_, last = (each.id for each in archive.commands(answers=False))
     for name, without in (("ascending", [first, last]), ("descending", [last, first])):
-        (restored,) = archive.write_backup(tmp_path / name, without=without)
+        with pytest.warns(UserWarning, match="3 of the later commands"):
+            (restored,) = Archive(tmp_path / "archive").write_backup(tmp_path / name, without=without)
         assert [(each.was, each.now) for each in restored.differences.changed] == [
             ("2", "1"),
             ("3", "2"),

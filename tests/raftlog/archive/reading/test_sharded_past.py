@@ -10,6 +10,7 @@ import pytest
 from raftlog import Archive, ArchiveError, CallFailed, Past, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.archive.moments import time_text
+from raftlog.archive.reading.comparison import Differences
 from raftlog.archive.writing.retention import KeepRule
 from raftlog.core.entry import Command
 from raftlog.machine.calls import decode_result, encode_call
@@ -117,10 +118,17 @@ def test_commands_are_merged_and_replayed_across_shards(sample, tmp_path):
     assert [command.arguments["key"] for command in commands] == KEYS * 2
     assert archive.replay("carts", sample.old).commands == len(KEYS)
     without = [commands[KEYS.index(key)].id for key in ("k00", FOREIGN)]
-    separately = sum(archive.replay(without=[id]).count for id in without)
-    assert archive.replay(without=without).count == separately > 0
+    separately = sum(archive.replay(without=[id]).commands for id in without)
+    assert archive.replay(without=without).commands == separately > 0
     restored = archive.write_backup(tmp_path / "backup", without=without)
-    assert sum(machine.differences.count for machine in restored if machine.differences) == separately
+    assert sum(machine.differences.commands for machine in restored if machine.differences) == separately
+    assert [machine.differences.count for machine in restored if machine.differences] == [0, 0]
+
+
+def test_the_differences_of_shards_add_up():
+    total = Differences(machine="carts", count=2, failing=1)
+    total.include(Differences(machine="carts.1", count=3, failing=2))
+    assert (total.count, total.failing) == (5, 3)
 
 
 def test_the_command_line_routes_by_key(sample):

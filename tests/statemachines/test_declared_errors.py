@@ -1,0 +1,109 @@
+"""A subclass's declared error leaves the ready-made state machines with their timers and events."""
+
+import pytest
+
+from raftlog import Context, Event, MachineError, command
+from raftlog.core.versions import KEEPS_EFFECTS
+from raftlog.machine.calls import encode_call
+from raftlog.machine.result import Kind
+from statemachines.kv import KeyValue, Put, Unsupported
+from statemachines.lock import Locks
+from statemachines.queue import Queue
+from tests.support.logs import Replica
+
+MS = 1000
+
+
+class Rejected(MachineError):
+    pass
+
+
+class Noted(Event):
+    pass
+
+
+def rejecting(base: type, level: int = KEEPS_EFFECTS) -> Replica:
+    class Subclass(base, emits=[Noted]):
+        @command(errors=[Rejected])
+        def reject_after(self, context: Context, call: bytes) -> None:
+            context.emit(Noted())
+            context.call_after(MS, call, name="own")
+            self.apply(call, context)
+            raise Rejected
+
+    return Replica(Subclass, level=level)
+
+
+def reject_after(replica: Replica, *call: object) -> None:
+    assert replica.call(type(replica.state).reject_after, encode_call(*call)).kind is Kind.ERROR
+    assert replica.applier.timers.due_of("own") is None
+
+
+def test_a_stored_key_is_reported_and_expires() -> None:
+    store = rejecting(KeyValue)
+    reject_after(store, KeyValue.put_with_ttl, "token", b"", 5)
+    assert [(row.kind, row.n) for row in store.applier.emitted] == [("Changed", 0)]
+    store.pass_time(5 * MS)
+    assert store.state.get("token") is None
+
+
+@pytest.mark.parametrize("level", [KEEPS_EFFECTS - 1, KEEPS_EFFECTS])
+def test_expiries_hold_at_once_or_when_the_level_rises(level: int) -> None:
+    store = rejecting(KeyValue, level)
+    reject_after(store, KeyValue.grant_lease, 5)
+    reject_after(store, KeyValue.put_many, [Put("leased", b"", lease=1), Put("new", b"", ttl=5)])
+    for key, ttl in (("shorter", 5), ("longer", 20), ("permanent", None)):
+        store.call(KeyValue.put_with_ttl, key, b"", 10)
+        reject_after(store, KeyValue.set_ttl, key, ttl)
+    store.pass_time(5 * MS)
+    if level < KEEPS_EFFECTS:
+        assert store.state.count() == 5
+        reject_after(store, KeyValue.put, "permanent", b"")
+        assert not store.applier.emitted
+        store.applier.apply(store.log.rise())
+    for time, keys in ((0, ["longer", "permanent"]), (10, ["longer", "permanent"]), (5, ["permanent"])):
+        store.pass_time(time * MS)
+        assert [item.key for item in store.state.scan().items] == keys
+
+
+class Validated(KeyValue):
+    allow_bypass = True
+
+    def _write(self, context: Context, key: str, value: bytes) -> int:
+        if value == b"before":
+            raise Unsupported("rejected")
+        version = super()._write(context, key, value)
+        if value == b"after":
+            raise Unsupported("stored")
+        return version
+
+
+def test_each_value_keeps_its_own_expiry_if_a_write_raises() -> None:
+    store = Replica(Validated)
+    store.call(KeyValue.grant_lease, 5)
+    store.call(
+        KeyValue.put_many, [Put("permanent", b""), Put("ttl", b"", ttl=5), Put("leased", b"", lease=1)]
+    )
+    store.call(KeyValue.put_with_ttl, "permanent", b"before", 5)
+    for put in (Put("ttl", b"before"), Put("leased", b"before"), Put("new", b"after", ttl=5)):
+        store.call(KeyValue.put_many, [put])
+    assert store.state.count() == 4
+    store.pass_time(5 * MS)
+    assert [item.key for item in store.state.scan().items] == ["permanent"]
+
+
+def test_a_lock_passes_to_its_waiter() -> None:
+    locks = rejecting(Locks)
+    for holder in ("ada", "bob"):
+        reject_after(locks, Locks.acquire, "a", holder, 5, True)
+    locks.pass_time(5 * MS)
+    assert locks.state.look("a").lease.holder == "bob"
+
+
+def test_delays_and_claims_end() -> None:
+    queue = rejecting(Queue)
+    for call in ((Queue.enqueue_later, b"", 5), (Queue.claim, 5)):
+        reject_after(queue, *call)
+        assert not queue.state.first_items()
+        queue.pass_time(5 * MS)
+        assert queue.state.first_items()
