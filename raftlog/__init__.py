@@ -22,7 +22,7 @@ The public API, by task:
 - Classify SQL: `SqlStatement`.
 - Make a written file durable: `sync_file`.
 - Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
-  `format_size`, the flag type `Seconds`. Parse times: `parse_datetime`.
+  `format_size`, the flag types `Seconds` and `RetentionLimit`. Parse times: `parse_datetime`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
 - Write a protocol front end: `OwnNode` (`raftlog docs topics`), or for HTTP `FrontEndNode`, `FrontEndRoute` and
@@ -104,7 +104,7 @@ if TYPE_CHECKING:
     from raftlog.checks.determinism import CheckFailed, check_machine
     from raftlog.checks.upgrade import check_upgrade
     from raftlog.cli.invocation import Invocation
-    from raftlog.cli.parameters import Seconds
+    from raftlog.cli.parameters import RetentionLimit, Seconds
     from raftlog.client import (
         BlockingCalls,
         BlockingClient,
@@ -168,6 +168,7 @@ else:  # Only what a state machine class needs is imported eagerly; the rest tak
             "ParentProcess": "raftlog.util.worker",
             "Past": "raftlog.archive",
             "RecordGroupStatus": "raftlog.admin.values",
+            "RetentionLimit": "raftlog.cli.parameters",
             "Seconds": "raftlog.cli.parameters",
             "SqlFunction": "raftlog.sqlite.user_functions",
             "SqlMachine": "raftlog.sqlite.machine",
@@ -278,6 +279,7 @@ __all__ = [
     "ReadsLogClock",
     "RecordGroupStatus",
     "Result",
+    "RetentionLimit",
     "Seconds",
     "SessionExpired",
     "SessionLost",

@@ -2,6 +2,7 @@
 
 import math
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -126,6 +127,49 @@ class SizeType(click.ParamType[int]):
         if size < self._min_size:
             self.fail(f"{value!r} is too small", param, ctx)
         return size
+
+
+class RetentionLimit(click.ParamType[Any]):
+    """A duration or size beyond which stored data is dropped, and which therefore needs a unit.
+
+    Scripts of earlier releases pass bare numbers, so these keep their meaning, with a warning. A command calls
+    `confirm_unit` before it lowers a limit on existing data.
+
+    Example:
+        @click.option("--age", type=RetentionLimit(Seconds(1, destructive=True), "seconds"))
+    """
+
+    def __init__(self, parser: click.ParamType[Any], unit: str) -> None:
+        """Wrap the type `parser`, which reads a bare number as `unit`."""
+        self.name = parser.name
+        self._parser = parser
+        self._unit = unit
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        limit = self._parser.convert(value, param, ctx)
+        if param is not None and ctx is not None and _lacks_unit(value):
+            flag = param.opts[-1]
+            reading = ctx.meta[f"{__name__} {flag}"] = f"{flag} {value} means {value} {self._unit}"
+            click.echo(f"warning: {reading}: write a unit", err=True)
+        return limit
+
+    @staticmethod
+    def confirm_unit(flag: str, data: str) -> None:
+        """Ask before a bare number in `flag` drops `data`. Without a terminal, fail with a usage error."""
+        if (reading := click.get_current_context().meta.get(f"{__name__} {flag}")) is None:
+            return
+        problem = f"{reading}, and drops the {data} beyond that limit"
+        if not sys.stdin.isatty():
+            raise click.UsageError(f"{problem}: write a unit. Nothing was changed")
+        click.confirm(f"{problem}. Continue?", abort=True, err=True)
+
+
+def _lacks_unit(value: object) -> bool:
+    """Return whether a user has typed a bare number whose unit matters, unlike that of 0 or `inf`."""
+    try:
+        return isinstance(value, str) and 0 < float(value) < math.inf
+    except ValueError:
+        return False
 
 
 class GroupWithDefault(click.Group):

@@ -29,7 +29,7 @@ from raftlog.cli.failpoints import failpoints_from_environment
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
 from raftlog.cli.machines import find_machine
 from raftlog.cli.output import utc_date
-from raftlog.cli.parameters import DIRECTORY, FILE, TIMEOUT, GroupWithDefault, Seconds
+from raftlog.cli.parameters import DIRECTORY, FILE, TIMEOUT, GroupWithDefault, RetentionLimit, Seconds
 from raftlog.cli.terminal import bytes_bar, print_note, read_reporter, spinner
 from raftlog.core.ids import Micros
 from raftlog.machine.naming import group_label
@@ -115,8 +115,8 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
 )
 @click.option(
     "--every",
-    type=Seconds(1, destructive=True),
-    help="Keep running, and take a backup at this interval: 6h, 30min, or seconds.  [default: once]",
+    type=RetentionLimit(Seconds(1, destructive=True), "seconds"),
+    help="Keep running, and take a backup at this interval, such as 6h or 30min.  [default: once]",
 )
 @_latest_option
 @tls_options

@@ -1,12 +1,20 @@
 """The commands `raftlog kv quota` and `raftlog kv retention`, which show and set the limits of each shard."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 
 import click
 import msgspec
 
-from raftlog import BlockingClient, Invocation, Seconds, format_duration, format_size, parse_size
+from raftlog import (
+    BlockingClient,
+    Invocation,
+    RetentionLimit,
+    Seconds,
+    format_duration,
+    format_size,
+    parse_size,
+)
 from statemachines.cli_arguments import ParsedType, milliseconds
 from statemachines.kv import MAX_TTL, HistoryLimits, KeyValue, Usage
 from statemachines.kv.cli.output import keys_text
@@ -44,12 +52,12 @@ def quota(raftlog: Invocation, size: int | None, remove: bool) -> None:
 @click.option("--versions", type=click.IntRange(1, 10_000_000), help="Max changes; at first 1,000,000.")
 @click.option(
     "--age",
-    type=Seconds(1, allow_inf=True, destructive=True),
+    type=RetentionLimit(Seconds(1, allow_inf=True, destructive=True), "seconds"),
     metavar="TIME",
     help="Max age, or `inf`; at first 7d.",
 )
-@click.option("--bytes", "size", type=_SIZE, help="Max size; at first 512MiB.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation of `off`.")
+@click.option("--bytes", "size", type=RetentionLimit(_SIZE, "bytes"), help="Max size; at first 512MiB.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
 def retention(
     raftlog: Invocation,
@@ -75,11 +83,21 @@ def retention(
                 click.confirm("Drop all past versions?", abort=True, err=True)
             client.call_all_shards(KeyValue.keep_history, None)
         elif switch or changes:
+            if not yes:
+                _confirm_units(client.call_all_shards(KeyValue.store_usage), changes)
             for shard in client.shards(KeyValue):
                 kept = shard.call_all_shards(KeyValue.store_usage)[0].history
                 limits = HistoryLimits() if kept is None else kept.limits
                 shard.call_all_shards(KeyValue.keep_history, msgspec.structs.replace(limits, **changes))
         _report(raftlog, client, _history_text)
+
+
+def _confirm_units(usages: Sequence[Usage], changes: Mapping[str, int | None]) -> None:
+    """Confirm each bare number that lowers a limit of a shard with past versions, before any shard changes."""
+    in_use = [usage.history.limits for usage in usages if usage.history and usage.history.versions]
+    for name, limit in changes.items():
+        if limit is not None and any(limit < (getattr(limits, name) or math.inf) for limits in in_use):
+            RetentionLimit.confirm_unit(f"--{name}", "past versions")
 
 
 def _report(raftlog: Invocation, client: BlockingClient, describe: Callable[[Usage], str]) -> None:

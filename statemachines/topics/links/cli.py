@@ -17,7 +17,7 @@ from typing import Any, BinaryIO, TypeVar
 import click
 import msgspec
 
-from raftlog import BlockingClient, Invocation, NotText, Seconds, decode_text, printable
+from raftlog import BlockingClient, Invocation, NotText, RetentionLimit, Seconds, decode_text, printable
 from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.link_state import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink
@@ -37,7 +37,7 @@ def _link_options(function: F) -> F:
     )
     keep = click.option(
         "--keep",
-        type=Seconds(0, 10**9, destructive=True),
+        type=RetentionLimit(Seconds(0, 10**9, destructive=True), "seconds"),
         default=KEEP_MS / 1000,
         help="How long the database retains delivered changes; must exceed a backup's duration.  [default: 1h]",
     )

@@ -210,3 +210,16 @@ def watching(node: str, *arguments: str) -> Iterator[IO[str]]:
         finally:
             process.send_signal(signal.SIGINT)
     assert process.returncode == INTERRUPTED
+
+
+@pytest.mark.medium
+def test_a_number_without_a_unit_does_not_drop_past_versions(node: str) -> None:
+    first = kv(node, "retention", "--age", "3600")
+    assert (first.code, "3600 seconds" in first.err) == (0, True)
+    assert kv(node, "put", "retained", "red").code == 0
+    for flag, number in (("--age", "7"), ("--bytes", "2048")):
+        assert kv(node, "retention", flag, number).code == USAGE
+    assert "for 1 hour" in kv(node, "retention").out
+    for words in (["3600"], ["30min"], ["7", "--yes"]):
+        assert kv(node, "retention", "--age", *words).code == 0
+    assert kv(node, "retention", "off", "--yes").code == 0
