@@ -800,6 +800,7 @@ class Replica:
         return {
             "not_applying": self.apply_queue.problem is not None,
             "snapshots_fail": self.snapshot_schedule.problem is not None,
+            "restore_differs": bool(self.snapshot_schedule.restore_warning),
             "replay_differs": self.replay.mismatch is not None,
             "replay_unconfirmed": self.replay.has_fault,
             "fenced": bool(raft.state.fence.reason),
@@ -864,6 +865,8 @@ class Replica:
             yield f"{failed}; {serves}: {remedy} (`raftlog docs class-upgrades#a-migration-that-fails`)"
         if self.apply_queue.reports.session_cleanup_warning:
             yield self.apply_queue.reports.session_cleanup_warning
+        if self.snapshot_schedule.restore_warning:
+            yield self.snapshot_schedule.restore_warning
         if (stuck := self.apply_queue.queries.problem) is not None:
             yield stuck
         if self.proposals.handlers.warning:

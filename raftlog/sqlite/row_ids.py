@@ -76,6 +76,6 @@ def has_max_rowid(run: Run, table: str) -> bool:
     try:
         return run(f"select 1 from {quoted(table)} where _rowid_ = {MAX_ROWID}").fetchone() is not None
     except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode & 0xFF in DISK_FAILURES:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF in DISK_FAILURES:
             raise
         return False  # the table is WITHOUT ROWID, or was dropped

@@ -102,14 +102,21 @@ class SourceStore:
         """Return the folder of the class that ran last, if the current class must be compared with it.
 
         Returns None if no class is stored, or if the current class has already run on this node or has no sources.
+        If the store is unreadable, returns a folder from which no class loads, so that the check reports its failure.
         """
-        folders = _by_age(self._folder)
-        return folders[-1] if folders and self.name and not self._has_run() else None
+        try:
+            folders = _by_age(self._folder) if self.name and not self._has_run() else []
+        except OSError:
+            return self._folder
+        return folders[-1] if folders else None
 
     @property
     def is_first(self) -> bool:
-        """Whether the current class has sources, and no class is stored yet."""
-        return bool(self.name) and not _by_age(self._folder)
+        """Whether the current class has sources, and no class is known to be stored."""
+        with suppress(OSError):
+            if _by_age(self._folder):
+                return False
+        return bool(self.name)
 
     def _has_run(self) -> bool:
         index = self._read_index()
@@ -206,13 +213,9 @@ def _file_names(folder: Path) -> list[str]:
 
 
 def _by_age(folder: Path) -> list[Path]:
-    """Return the folders of the stored classes, least recently run first."""
-    with suppress(OSError):
-        classes = [
-            path for path in list_folder(folder) if _FINGERPRINT.fullmatch(path.name) and path.is_dir()
-        ]
-        return sorted(classes, key=lambda path: _dated_by(path).stat().st_mtime_ns)
-    return []
+    """Return the folders of the stored classes, least recently run first. Raises OSError."""
+    classes = [path for path in list_folder(folder) if _FINGERPRINT.fullmatch(path.name) and path.is_dir()]
+    return sorted(classes, key=lambda path: _dated_by(path).stat().st_mtime_ns)
 
 
 def _dated_by(folder: Path) -> Path:

@@ -169,8 +169,8 @@ class SnapshotSchedule:
         self._checkpoints = deque[CheckpointAt](maxlen=MAX_HELD)
         """The last checkpoints, which may belong to concurrent backups."""
         self._writing_checkpoint: Index = 0
-        self._has_warned = False
-        """Whether the log says that a restore changes the state."""
+        self.restore_warning = ""
+        """How a restore changes the state, once a snapshot was taken in spite of that."""
         self._reported_unsaved: set[str] = set()
         self._warn_of_unsaved(applier)
 
@@ -426,7 +426,7 @@ class SnapshotSchedule:
         self._warn_of_unsaved(applier)
         if (
             size <= MAX_COMPARED_BYTES
-            and not self._has_warned
+            and not self.restore_warning
             and (mismatch := live_difference(applier, view))
         ):
             text = f"a restore changes the state: {mismatch}. Test the class with raftlog.check_machine"
@@ -434,7 +434,7 @@ class SnapshotSchedule:
                 self._handle_failure(SnapshotUnrestorable(f"no snapshot is taken, because {text}"))
                 return None
             # 0.3.0 kept such snapshots, and without them the log would grow until the disk is full.
-            self._has_warned = True
+            self.restore_warning = text
             self._on_event(text, {"group": self._group, **WARNING})
         pieces = self._count_pieces(applier.write_shared(view), None if replay is None else max_captured)
         capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier)

@@ -437,6 +437,16 @@ async def test_an_unchecked_replay_shows_until_it_is_accepted(shop: Edit, tmp_pa
         assert (accepted, skipped_checks(server)) == ("the check replay was skipped", set())
 
 
+@pytest.mark.medium
+async def test_an_unreadable_store_is_not_taken_for_an_empty_store(shop: Edit, tmp_path: Path) -> None:
+    data = tmp_path / "n1"
+    await sell(data, shop())
+    shutil.rmtree(data / "code")
+    (data / "code").touch()
+    async with member(data, shop(ALLOWED["a removed attribute"]).Shop) as server:
+        assert "class_upgrade" in skipped_checks(server)
+
+
 async def test_sources_that_cannot_be_stored_show(
     shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from raftlog import command
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
 from raftlog.node.replay import SnapshotBuildFailed, SnapshotJob
 from raftlog.node.snapshots import schedule
@@ -347,3 +348,30 @@ async def test_recent_entries_are_kept_for_followers(world: SimulatedCluster, ho
 def test_negative_retention_is_refused(field: str) -> None:
     with pytest.raises(ValueError, match="positive"):
         Retention(**{field: -1})
+
+
+class Mistyped(Tally):
+    """A restore turns its tuple into a list."""
+
+    names: list[str]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.names = []
+
+    @command
+    def add(self, name: str, amount: int) -> int:
+        self.names = (name,)
+        return super().add(name, amount)
+
+
+@single_node_test(machine=Mistyped)
+async def test_a_snapshot_that_changes_the_state_shows_as_a_problem(
+    world: SimulatedCluster, host: Host
+) -> None:
+    await add(world, 60)
+    await asyncio.sleep(1)
+    replica = host.node.replica(META_GROUP)
+    assert snapshot_ids(host)
+    assert replica.problems["restore_differs"]
+    assert "a restore changes the state" in " ".join(replica.warnings)
