@@ -26,6 +26,8 @@ LEVEL = 10
 - Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
   `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS`, `FAILS_OVER_FAST`, `SPLITS_SHARDS` and
   `ATTACHES_GROUPS`. SQL commits validate the order of rows.
+- Level 10: `DROPS_EXPIRED_DATA` and `KEEPS_EFFECTS`. Topics call a batch a duplicate only with proof, and erase deleted
+  records. `Sql` drops the last change that its subscribers have confirmed.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.

@@ -821,11 +821,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 context.call_after(due - context.monotonic, method, *args, name=name, keep_on_error=True)
 
         stored = self._items if self.__backlog is None else self.__backlog.stored
+        # If the subclass's `_write` can reject a value, an expiry without a timer may belong to a rejected value.
+        is_certain = type(self)._write is KeyValue._write
         for key in sorted(self._expiring):
-            if key in stored:
-                set_timer(f"KeyValue {key}", self._expiring[key][0], KeyValue.remove_expired_key, key)
-            else:  # the subclass rejected the write
+            if key not in stored:
                 del self._expiring[key]
+            elif is_certain:
+                set_timer(f"KeyValue {key}", self._expiring[key][0], KeyValue.remove_expired_key, key)
         for id in sorted(id for id in self.__leases if id > 0):
             set_timer(f"{_LEASE_TIMER} {id}", self.__leases[id].deadline, KeyValue.kv_expire_lease, id)
         if self.__backlog is not None:

@@ -6,7 +6,7 @@ from raftlog import Context, Event, MachineError, command
 from raftlog.core.versions import KEEPS_EFFECTS
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
-from statemachines.kv import KeyValue, Put, Unsupported
+from statemachines.kv import KeyValue, Mismatch, Put, Unsupported
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 from tests.support.logs import Replica
@@ -72,6 +72,8 @@ class Validated(KeyValue):
     def _write(self, context: Context, key: str, value: bytes) -> int:
         if value == b"before":
             raise Unsupported("rejected")
+        if value == b"declared":
+            raise Mismatch(0)
         version = super()._write(context, key, value)
         if value == b"after":
             raise Unsupported("stored")
@@ -90,6 +92,15 @@ def test_each_value_keeps_its_own_expiry_if_a_write_raises() -> None:
     assert store.state.count() == 4
     store.pass_time(5 * MS)
     assert [item.key for item in store.state.scan().items] == ["permanent"]
+
+
+def test_an_upgrade_deletes_no_key_by_the_expiry_of_a_rejected_value() -> None:
+    store = Replica(Validated, level=KEEPS_EFFECTS - 1)
+    store.call(KeyValue.put, "permanent", b"kept")
+    assert store.call(KeyValue.put_with_ttl, "permanent", b"declared", 5).kind is Kind.ERROR
+    store.applier.apply(store.log.rise())
+    store.pass_time(10 * MS)
+    assert store.state.get("permanent").value == b"kept"
 
 
 def test_a_lock_passes_to_its_waiter() -> None:
