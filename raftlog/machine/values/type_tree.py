@@ -37,6 +37,7 @@ from raftlog.machine.values.nodes import (
     classes_of,
     has_node,
     unwrapped,
+    walk_type,
 )
 
 OPAQUE = "has no concrete type: name the exact type, or use Any for JSON values"
@@ -109,6 +110,7 @@ def type_tree(annotation: Any) -> shapes.Type:
         if native is None:
             raise
         return native
+    _prepare_names(tree)
     return tree if native is None or has_node(tree, (PydanticClass, Validated)) else native
 
 
@@ -131,10 +133,23 @@ def _native_tree(annotation: Any) -> shapes.Type | None:
         return None
     if not is_safe(root, ()):
         return None
+    _prepare_names(root)
     if len(_native_trees) >= _MAX_CACHED_TREES:
         _native_trees.clear()
     _native_trees[id(annotation)] = annotation, root
     return root
+
+
+def _prepare_names(root: shapes.Type) -> None:
+    """Let msgspec decode the field names and tags of a type that are not ASCII.
+
+    msgspec compares input with the UTF-8 form that CPython caches in each string object, and only encoding the string
+    fills that cache (https://github.com/msgspec/msgspec/pull/1126). Until then, such a field silently gets its default.
+    """
+    for node in walk_type(root):
+        if isinstance(node, OBJECT_TYPES):
+            tags = getattr(node, "tag_field", None), getattr(node, "tag", None)
+            msgspec.msgpack.encode([*tags, *(field.encode_name for field in node.fields)])
 
 
 class _Scope(NamedTuple):

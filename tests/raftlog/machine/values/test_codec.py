@@ -1,9 +1,12 @@
-"""Generated values of generated types survive calls, JSON, snapshots, and an upgrade that adds a field."""
+"""Generated values of generated types survive calls, JSON, snapshots, a new process, and the addition of a field."""
 
 import dataclasses
 import datetime as dt
 import enum
 import ipaddress
+import subprocess
+import sys
+from contextlib import suppress
 from decimal import Decimal
 from itertools import count
 from pathlib import Path
@@ -19,18 +22,31 @@ import pydantic
 import pytest
 from typing_extensions import TypedDict
 
-from raftlog import Context, Event, Machine, MachineError, command, decode_result, encode_call, query
+from raftlog import (
+    Context,
+    Event,
+    Kind,
+    Machine,
+    MachineError,
+    Result,
+    command,
+    decode_result,
+    encode_call,
+    query,
+)
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.machine.calls import decode_arguments
 from raftlog.machine.command_catalog import decode_catalog, encode_catalog, unknown_part
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.invalid_defaults import lenient_decoder
-from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.json_calls import arguments_form, read_arguments
 from raftlog.machine.json_form import Components, form_of
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
 from raftlog.server.console.machine_page import forms_of
 
 Size = enum.Enum("Size", "SMALL LARGE")
+Season = enum.Enum("Season", {"ÉTÉ": "été", "冬": "冬"})
 Feature = enum.Flag("Feature", "SCREEN WHITEBOARD")
 MOMENT = dt.datetime(2030, 1, 31, 12, tzinfo=dt.UTC)
 LEAVES = [
@@ -45,6 +61,8 @@ LEAVES = [
     (Size, list(Size)),
     (Feature, [Feature(0), Feature.SCREEN, Feature(3)]),
     (Literal["a", "b"], ["a", "b"]),
+    (Literal["sí", "いいえ"], ["sí", "いいえ"]),
+    (Season, list(Season)),
     (dt.date, [MOMENT.date()]),
     (dt.datetime, [MOMENT, MOMENT.replace(tzinfo=None)]),
     (dt.timedelta, [dt.timedelta(seconds=90)]),
@@ -56,6 +74,8 @@ LEAVES = [
     (Annotated[str, msgspec.Meta(max_length=3)], ["abc"]),
 ]
 JSON = [None, 1, 1.5, "a", [True, {}], {"$type": "int", "value": 1}, {"b": [], "a": None}]
+STEMS = ["c", "crédito", "größe", "цена", "数量", "𠮷"]
+"""The beginnings of names, in each of CPython's representations of a string."""
 
 
 class Types:
@@ -63,8 +83,13 @@ class Types:
 
     def __init__(self, seed, *, added=False):
         self.random, self.numbers, self.added = Random(seed), count(), added
+        self.seed = seed
 
-    def any(self, depth, *, is_key=False, in_model=False):
+    def name(self):
+        """Return a name that no other seed has, so that handling one type prepares nothing for another."""
+        return f"{self.random.choice(STEMS)}{self.seed}_{next(self.numbers)}"
+
+    def any(self, depth, *, is_key=False, in_model=False, only=None):
         def inner(**options):
             return self.any(depth - 1, **{"is_key": is_key, "in_model": in_model, **options})
 
@@ -72,7 +97,7 @@ class Types:
         kinds += ["list", "set", "dict", "json"] * (not is_key)
         # pydantic's own JSON cannot tell all alternatives apart, and has only simple keys.
         kinds += ["union", "union"] * (not in_model)
-        match self.random.choice(kinds) if depth else "leaf":
+        match (only or self.random.choice(kinds)) if depth else "leaf":
             case "leaf":
                 leaf, values = self.random.choice(LEAVES)
                 return leaf, lambda random: random.choice(values)
@@ -97,9 +122,11 @@ class Types:
             case _:
                 kinds = ["dataclass", "model", "pydantic"] + ["typed dict"] * (not is_key)
                 kind = self.random.choice(kinds + ["struct", "attrs", "named"] * (not in_model))
-                name = f"c{next(self.numbers)}"
+                name = self.name()
                 is_pydantic = in_model or kind in ("model", "pydantic")
-                parts = {field: inner(in_model=is_pydantic) for field in ("a", name if is_pydantic else "b")}
+                second = name if is_pydantic or self.random.random() < 0.7 else "b"
+                second += " -.$" * (kind == "typed dict")
+                parts = {field: inner(in_model=is_pydantic) for field in ("a", second)}
                 cls = self.record(kind, name.title(), {field: hint for field, (hint, _) in parts.items()})
                 return cls, lambda random: cls(**{field: make(random) for field, (_, make) in parts.items()})
 
@@ -113,7 +140,12 @@ class Types:
                 pydantic.Field(default_factory=frozenset) if kind in ("model", "pydantic") else frozenset()
             )
         if base := {"model": pydantic.BaseModel, "struct": msgspec.Struct}.get(kind):
-            return type(base)(name, (base,), body, frozen=True)
+            renamed = {"a": self.name()}
+            if kind == "struct":
+                options = [{"rename": renamed}, {"tag": self.name(), "tag_field": f"género{self.seed}"}]
+            else:
+                options = [{"alias_generator": lambda key: renamed.get(key, key), "populate_by_name": True}]
+            return type(base)(name, (base,), body, frozen=True, **self.random.choice([{}, *options]))
         decorators = {"dataclass": dataclasses.dataclass, "pydantic": pydantic.dataclasses.dataclass}
         return decorators.get(kind, attrs.define)(type(name, (), body), frozen=True)
 
@@ -202,3 +234,83 @@ def check_seed(seed):
 @pytest.mark.parametrize("seed", range(120))
 def test_a_value_survives(seed):
     check_seed(seed)
+
+
+def unusual_machine(seed):
+    """Return a class with unusual names, those names, and a value for its argument, state, result, error and event.
+
+    Each place has a type of its own, because defining a command already encodes the names in its arguments.
+    """
+    types = Types(seed)
+    annotations, makers = zip(*(types.any(2, only="record") for _ in range(5)), strict=True)
+    values = [make(Random(seed)) for make in makers]
+    names = method, alias, parameter, attribute, error, reason, event, field = [
+        types.name() for _ in range(8)
+    ]
+    scope = {**globals(), "types": annotations, "values": values}
+    source = f"""
+class {error}(MachineError):
+    {reason}: types[3]
+
+@dataclasses.dataclass
+class {event}:
+    {field}: types[4] | None = None
+
+class Caja(Machine, emits=[{event}]):
+    {attribute}: tuple[types[1], ...] = ()
+
+    @command(aliases=["{alias}"], errors=[{error}])
+    def {method}(self, {parameter}: types[0]) -> types[2]:
+        if self.{attribute}:
+            raise {error}(values[3])
+        self.{attribute} = (values[1],)
+        return values[2]
+"""
+    exec(source, scope)  # noqa: S102 - parameters get their names only from source
+    return scope["Caja"], names, values
+
+
+def write_everything(seed):
+    kind, (name, alias, parameter, *_), values = unusual_machine(seed)
+    box, method, events = kind(), getattr(kind, name), EventBuffer("box", kind.emits)
+    body = encode_call(method, values[0])
+    former = body.replace(msgspec.msgpack.encode(name), msgspec.msgpack.encode(alias), 1)
+    result, error = (box.apply(body, Context()).body for _ in range(2))
+    events.add_event(kind.emits[0](values[4]), "", 1, 0, Context().level)
+    text = msgspec.json.encode({parameter: arguments_form(method).members[parameter].form.write(values[0])})
+    older = None
+    with suppress(TypeError):  # the older JSON form lacks some types
+        older = msgspec.json.encode(values[:1]) if method.call.is_native else text
+    return seed, (body, former, result, error, events.rows[0].body, snapshot(box), text, older)
+
+
+def read_everything(seed, encoded):
+    body, former, result, error, event, chunks, text, older = encoded
+    kind, (name, _, parameter, attribute, _, reason, _, field), values = unusual_machine(seed)
+    box, method = kind(), getattr(kind, name)
+    box.restore(chunks, 1)
+    arrived = [
+        getattr(method.call.decode(body), parameter),
+        *getattr(box, attribute),
+        decode_result(method, Result(Kind.OK, result)),
+        getattr(method.call.decode_error(error), reason),
+        getattr(lenient_decoder(kind.emits[0])(event), field),
+        getattr(method.call.decode_any_name(former), parameter),
+        decode_arguments(method, older)[0] if older else values[0],
+        *read_arguments(method, text),
+    ]
+    assert exact(arrived) == exact(values + values[:1] * 3)
+
+
+@pytest.mark.medium
+def test_a_value_survives_in_a_process_that_has_never_encoded_it():
+    seeds = range(40)
+    batch = msgspec.msgpack.encode([write_everything(seed) for seed in seeds])
+    child = subprocess.run([sys.executable, __file__], input=batch, capture_output=True, check=False)
+    assert child.stdout.split() == [b"%d" % seed for seed in seeds], child.stderr.decode()
+
+
+if __name__ == "__main__":
+    for row in msgspec.msgpack.decode(sys.stdin.buffer.read()):
+        read_everything(*row)
+        sys.stdout.write(f"{row[0]}\n")
