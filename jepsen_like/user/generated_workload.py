@@ -108,8 +108,8 @@ class GeneratedWorkload:
             return
         with suppress(NoSingleShard):  # generated keys may be in different shards
             if method.call.merge is not None:
-                results = [await client.call(method, *arguments)]
+                results = [await client.call(method.without_conversion(), *arguments)]
             else:
-                results = await client.call_all_shards(method, *arguments)
+                results = await client.call_all_shards(method.without_conversion(), *arguments)
             for result in results:
                 generator.add_decoded_result(result)

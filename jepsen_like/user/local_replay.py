@@ -20,7 +20,7 @@ from raftlog.checks.replay import stepped_factory, users_machine
 from raftlog.core.entry import Entry, encode_commands
 from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import CallUnknown, decode_result
+from raftlog.machine.calls import CallUnknown, decode_result, encode_call
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import merge_results, shard_of
@@ -206,24 +206,29 @@ class _Caller:
     async def call(self, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> Any:
         body, shards = method.call.encode(*args, **kwargs), self._machine.shards
         if (shard := shard_of(method.call, body, shards) if shards else 0) is not None:
-            return decode_result(method, await self._call_shard(shard, method, args, kwargs))
+            return decode_result(method, await self._call_shard(shard, method, body, args, kwargs))
         if method.call.merge is None:  # the call fits any shard
-            return decode_result(method, await self._call_shard(0, method, args, kwargs))
-        results = [await self._call_shard(shard, method, args, kwargs) for shard in range(shards)]
+            return decode_result(method, await self._call_shard(0, method, body, args, kwargs))
+        results = [await self._call_shard(shard, method, body, args, kwargs) for shard in range(shards)]
         return decode_result(method, merge_results(method.call, body, results))
 
     async def call_all_shards(self, method: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> list[Any]:
+        body = encode_call(method, *args, **kwargs)
         results = [
-            await self._call_shard(shard, method, args, kwargs) for shard in range(self._machine.shards)
+            await self._call_shard(shard, method, body, args, kwargs) for shard in range(self._machine.shards)
         ]
         if not method.call.is_query and len({result.kind for result in results}) > 1:
             raise CallUnknown(method.call.where, Refusal("only some shards confirmed the command"))
         return [decode_result(method, result) for result in results]
 
     async def _call_shard(
-        self, shard: int, method: Method[..., ..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+        self,
+        shard: int,
+        method: Method[..., ..., Any],
+        body: bytes,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
     ) -> Result:
-        body = method.call.encode(*args, **kwargs)
         values = [*map(short_repr, args), *(f"{name}={short_repr(value)}" for name, value in kwargs.items())]
         text = f"{method.call.where}({', '.join(values)})"
         result, position = await self._machine.run(

@@ -12,8 +12,10 @@ import msgspec
 
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.generate.calls import decode_call
+from raftlog.machine.method import Call
+from raftlog.machine.serialization import USER_ERRORS, map_deep
 from raftlog.machine.typed_machine import Machine
-from raftlog.machine.values.models import is_model
+from raftlog.machine.values.models import is_model, is_pydantic_dataclass
 from raftlog.machine.values.ordered_sets import in_order
 
 
@@ -37,7 +39,22 @@ def call_source(machine: type[Machine], body: bytes) -> str:
     if machine.method_in(body) is None:
         return repr(body)
     method, values = decode_call(machine, body)
+    if method.call.has_rules and _would_be_converted(method.call, body):
+        return repr(body)
     return f"encode_call({', '.join([f'{machine.__name__}.{method.name}', *map(value_source, values)])})"
+
+
+def _would_be_converted(call: Call, body: bytes) -> bool:
+    """Return whether the source of a call's arguments would be converted again, and so make another call."""
+
+    def rebuilt(value: Any) -> Any:
+        return dataclasses.replace(value) if is_pydantic_dataclass(type(value)) else value
+
+    values = msgspec.structs.astuple(call.decode_any_name(body))
+    try:
+        return call.encode(*values) != call.encode_validated(*map_deep(values, rebuilt))
+    except USER_ERRORS:
+        return True
 
 
 def value_source(value: Any) -> str:

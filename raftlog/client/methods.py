@@ -22,6 +22,7 @@ from raftlog.machine.calls import (
     CallError,
     CallFailed,
     CallUnknown,
+    check_unconverted,
     decode_result,
     encode_call,
     is_query,
@@ -144,6 +145,8 @@ class Calls:
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a command or query and return its result.
 
+        Arguments are checked, but pydantic's converters do not change them (`raftlog docs types`).
+
         Raises:
             MachineError: the state machine raised this declared error, and changed nothing.
             MachineFault: the method failed unexpectedly, in the same way on all replicas.
@@ -166,6 +169,8 @@ class Calls:
         except AttributeError:
             raise not_a_method_error(method) from None
         body, level = spec.encode(*args, **kwargs), self._query_level() if spec.is_query else COMMAND
+        if spec.has_rules:  # converting here would change the amounts and keys of existing programs
+            check_unconverted(spec, *args, **kwargs)
         if self._key or (engine := self._routes().engine(self._route_name, spec, body)) is None:
             return decode_result(method, await self._run(body, level, spec))
         call, answer = engine.queue_call(body, level, self._deadline, self._machine, spec.version, spec)

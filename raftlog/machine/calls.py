@@ -4,9 +4,9 @@ Clients use this module for every call. Servers use it for calls that arrive ove
 """
 
 import dataclasses
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Annotated, Any, ParamSpec, TypeVar
 
 import msgspec
@@ -14,15 +14,15 @@ import msgspec
 from raftlog.machine.errors import MachineError, sent_fields
 from raftlog.machine.idempotency import KEY_REUSED
 from raftlog.machine.json_form import Form, form_of, inlined_schema, parse_json
-from raftlog.machine.method import Method, QueryMethod
+from raftlog.machine.method import Call, Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.serialization import map_deep, with_private_fields
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
-from raftlog.machine.values.models import is_pydantic_dataclass
-from raftlog.machine.values.nodes import PydanticClass
+from raftlog.machine.values.codec import ARGUMENTS, codec_of
+from raftlog.machine.values.nodes import OBJECT_TYPES, PydanticClass, classes_of, has_node, walk_type
 from raftlog.machine.values.object_fields import SCALAR_TYPES, ObjectChecker
-from raftlog.machine.values.type_tree import is_native
-from raftlog.machine.values.validation import InvalidValue, build_from_fields
+from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.validation import InvalidValue, build_from_input, has_rules
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import decode_text
 
@@ -185,6 +185,14 @@ def encode_call(method: Method[..., P, R], *args: P.args, **kwargs: P.kwargs) ->
         raise InvalidArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{error}")) from None
 
 
+def check_unconverted(call: Call, /, *args: Any, **kwargs: Any) -> None:
+    """Raise `InvalidArgument` if a bare argument that is sent without conversion breaks a rule for input."""
+    try:
+        call.rules.check_unconverted(call.shapes[0](*args, **kwargs))
+    except InvalidValue as error:
+        raise InvalidArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{error}")) from None
+
+
 def not_a_method_error(value: object) -> TypeError:
     """Return the error for a value that is not a command or query, such as a method of an instance."""
     name = getattr(value, "__qualname__", None) or repr(value)
@@ -228,8 +236,27 @@ def decode_result(method: Method[..., P, R], result: Result) -> R:
     raise call.decode_error(result.body) if kind is Kind.ERROR else call_error(call.where, result)
 
 
-def decode_arguments(method: Method[..., ..., Any], text: bytes) -> tuple[Any, ...]:
+def encode_objects(method: Method[..., ..., Any], arguments: Mapping[str, object]) -> dict[str, bytes]:
+    """Encode those of a Python caller's arguments whose objects would be converted again if they were sent as JSON."""
+    types = {
+        field.name: field.type
+        for field in method.call.parameters
+        if field.name in arguments and has_rules(field.type) and has_node(field.type, OBJECT_TYPES)
+    }
+    converted = method.call.rules.convert_named({name: arguments[name] for name in types})
+    return {
+        name: codec_of(types[name], ARGUMENTS).encode(value)
+        for name, value in converted.items()
+        if value is not None
+    }
+
+
+def decode_arguments(
+    method: Method[..., ..., Any], text: bytes, objects: Mapping[str, bytes] | None = None
+) -> tuple[Any, ...]:
     """Decode a call's arguments from a JSON array, or from a JSON object keyed by parameter name. Bytes are base64.
+
+    `objects` has further arguments, from `encode_objects`.
 
     Raises:
         ArgumentsRefused: the arguments do not match the method.
@@ -239,7 +266,7 @@ def decode_arguments(method: Method[..., ..., Any], text: bytes) -> tuple[Any, .
         content = decode_text(text).strip().encode()
     if call.has_rules or call.own_decoders:
         try:
-            return _decode_each_argument(method, content)
+            return _decode_each_argument(method, content, objects or {})
         except (ValueError, TypeError, RecursionError) as error:
             raise ArgumentsRefused(f"{call.where}: {error}") from None
     if content.startswith(b"{"):
@@ -269,7 +296,9 @@ def decode_arguments(method: Method[..., ..., Any], text: bytes) -> tuple[Any, .
     return msgspec.structs.astuple(arguments)
 
 
-def _decode_each_argument(method: Method[..., ..., Any], content: bytes) -> tuple[Any, ...]:
+def _decode_each_argument(
+    method: Method[..., ..., Any], content: bytes, objects: Mapping[str, bytes]
+) -> tuple[Any, ...]:
     """Decode and convert arguments that msgspec does not decode alone."""
     call = method.call
     given = msgspec.json.decode(content, type=list[msgspec.Raw] | dict[str, msgspec.Raw])
@@ -284,7 +313,12 @@ def _decode_each_argument(method: Method[..., ..., Any], content: bytes) -> tupl
                 raise (error if isinstance(error, InvalidValue) else InvalidValue(str(error))).within(
                     field.name
                 ) from None
-    return msgspec.structs.astuple(call.convert(call.shapes[0](**arguments)))
+    built = objects.keys() - arguments.keys()
+    converted = call.rules.convert_input(call.shapes[0](**arguments, **dict.fromkeys(built, msgspec.UNSET)))
+    return tuple(
+        codec_of(field.type, ARGUMENTS).decode(objects[field.name]) if field.name in built else value
+        for field, value in zip(call.parameters, converted, strict=True)
+    )
 
 
 def _decode_argument(annotation: Any, content: bytes) -> Any:
@@ -292,15 +326,20 @@ def _decode_argument(annotation: Any, content: bytes) -> Any:
     # Keys that msgspec would drop may be aliases.
     if not is_native(annotation) or ObjectChecker.of(annotation).find_data_loss(msgspec.json.decode(content)):
         return form_of(annotation).read(parse_json(content))
-    return map_deep(msgspec.json.decode(content, type=annotation), _built_by_pydantic)
+    nodes = {
+        classes_of(node)[0]: node
+        for node in walk_type(type_tree(annotation))
+        if isinstance(node, PydanticClass)
+    }
+    return map_deep(msgspec.json.decode(content, type=annotation), partial(_built_by_pydantic, nodes))
 
 
-def _built_by_pydantic(value: object) -> object:
-    if not is_pydantic_dataclass(type(value)):
+def _built_by_pydantic(nodes: Mapping[type, PydanticClass], value: object) -> object:
+    if type(value) not in nodes:
         return value
     fields = ((field, getattr(value, field.name)) for field in dataclasses.fields(value))  # type: ignore[arg-type]
     given = {field.name: item for field, item in fields if field.init and item is not field.default}
-    return build_from_fields(PydanticClass(type(value), ()), given)
+    return build_from_input(nodes[type(value)], given)
 
 
 @cache

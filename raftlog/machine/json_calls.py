@@ -11,8 +11,6 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
-import msgspec
-
 from raftlog.machine.calls import result_form as result_form
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import (
@@ -37,7 +35,7 @@ def arguments_form(method: Method[..., ..., Any]) -> RecordForm:
         method.name,
         shape,
         members_of(method.call.parameters),
-        lambda fields: msgspec.structs.astuple(method.call.convert(shape(**fields))),
+        lambda fields: method.call.rules.convert_input(shape(**fields)),
     )
 
 

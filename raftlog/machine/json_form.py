@@ -54,7 +54,7 @@ from raftlog.machine.values.type_tree import type_tree
 from raftlog.machine.values.validation import (
     InvalidValue,
     adapter_of,
-    build_from_fields,
+    build_from_input,
     run_validator,
     shorten,
 )
@@ -879,7 +879,7 @@ class _PydanticDataclass(RecordForm):
         cls, members = classes_of(node)[0], members_of(node.fields, is_pydantic=True)
         keys = models.input_keys(cls)
         self._names = {alias: name for name in keys for alias in keys[name] if alias not in keys}
-        super().__init__(cls.__name__, node.cls, members, partial(build_from_fields, node))
+        super().__init__(cls.__name__, node.cls, members, partial(build_from_input, node))
 
     def _knows(self, data: Mapping[str, Any]) -> bool:
         return data.keys() - self._names.keys() <= self.members.keys()

@@ -49,7 +49,7 @@ from raftlog.machine.values.models import default_of, is_field_info
 from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault
 from raftlog.machine.values.object_fields import ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
-from raftlog.machine.values.validation import checker, converter, has_rules
+from raftlog.machine.values.validation import ArgumentRules, has_rules
 
 Direct = ParamSpec("Direct")
 """A method's parameters as written, without `self`: what a caller in the same process passes."""
@@ -135,6 +135,15 @@ class Method(Generic[Direct, Wire, R_co]):
         if self._call is None:
             raise MachineRefused(f"{self.function.__qualname__} does not belong to a subclass of Machine")
         return self._call
+
+    def without_conversion(self) -> "Method[Direct, Wire, R_co]":
+        """Return the method to call with arguments that are already converted. The node still checks them."""
+        if not self.call.has_rules:
+            return self
+        twin = object.__new__(type(self))
+        vars(twin).update(vars(self), call=copy.copy(self.call))
+        twin.call.has_rules = False
+        return twin
 
 
 class CommandMethod(Method[Direct, Wire, R_co]):
@@ -342,7 +351,7 @@ class Call:
         self.parameters = tree.fields
         self.has_rules = has_rules(tree)
         """Whether pydantic has limits or validators for the arguments."""
-        self.convert, self.check_rules = converter(tree), checker(tree)
+        self.rules = ArgumentRules(tree)
         self.shard_rule = (
             None if method.shard_by is None else ShardRule(self.where, self.shapes[0], method.shard_by)
         )
@@ -419,7 +428,7 @@ class Call:
             raise self._cannot_encode(error) from None
 
     def encode_validated(self, /, *args: Any, **kwargs: Any) -> bytes:
-        """Convert a caller's arguments by pydantic's rules, and encode the call.
+        """Convert a Python caller's bare arguments by pydantic's rules, check all arguments, and encode the call.
 
         Raises:
             InvalidValue: an argument breaks a rule.
@@ -429,12 +438,12 @@ class Call:
             arguments = self.shapes[0](*args, **kwargs)
         except TypeError as error:
             raise self._cannot_encode(error) from None
-        body = self.encode(*msgspec.structs.astuple(self.convert(arguments)))
+        body = self.encode(*self.rules.convert(arguments))
         try:
             decoded = self.decode(body)
         except (ValueError, LookupError):  # the node explains the mismatch
             return body
-        self.check_rules(decoded)
+        self.rules.check(decoded)
         return body
 
     def encode_for_timer(self, *args: Any) -> bytes:

@@ -364,7 +364,7 @@ def _broken_rule(table: _DispatchTable, body: bytes) -> str | None:
     """Return which limit or validator of pydantic a well-formed call breaks, or None."""
     call = table.decode_with_defaults(body) or table.decode(body)
     try:
-        table.rows[type(call)].check_rules(call)
+        table.rows[type(call)].rules.check(call)
     except InvalidValue as error:
         return f"{INVALID_ARGUMENT}{error}"
     return None

@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.checks.generate.values import CannotGenerate, KnownValues, ValueGenerator
-from raftlog.machine.calls import decode_result, encode_call
+from raftlog.machine.calls import decode_result
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import StateMachine
@@ -93,7 +93,7 @@ class CallGenerator:
         call, last_problem = method.call, ""
         for _ in range(_ATTEMPTS):
             try:
-                body = encode_call(method, *self._arguments(method))
+                body = call.encode(*call.rules.convert_input(call.shapes[0](*self._arguments(method))))
             except CannotGenerate:
                 raise
             except (TypeError, ValueError) as error:  # a __post_init__ refuses the values, or changes them

@@ -27,7 +27,7 @@ from raftlog.machine.values.models import fields_of_class, is_root_model, rules_
 from raftlog.machine.values.nodes import JsonType, PydanticClass, TextType, Validated, classes_of
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
-from raftlog.machine.values.validation import InvalidValue, build_from_fields, converter
+from raftlog.machine.values.validation import InvalidValue, build_from_fields, input_converter
 
 _LIBRARY_PACKAGES: Final = sys.stdlib_module_names | {"raftlog"}
 _MAX_KEPT: Final = 12
@@ -224,7 +224,7 @@ class ValueGenerator:
     def _valid_value(self, node: Validated, name: str) -> Any:
         """Generate an input that pydantic's limits and validators accept."""
         if id(node) not in self._converters:
-            self._converters[id(node)] = node, converter(node)
+            self._converters[id(node)] = node, input_converter(node)
         problem = None
         for attempt in range(_ATTEMPTS):
             value = self._candidate(node, name, is_retry=attempt > 0)

@@ -5,6 +5,8 @@
 - `deferred_imports`: resolves names that a module imports only for type checkers.
 - `codec`: encodes and decodes the values of such a tree, without running any validator.
 - `validation`: runs pydantic's validation, before a call enters the log.
+- `output_schema`: the rules of pydantic that hold for a value that is already converted.
+- `validator_effects`: tells validators that convert from those that only check.
 - `object_fields`: the fields of objects, and the data that an object would lose.
 - `ordered_sets`: sets that every replica iterates in the same order.
 """

@@ -40,9 +40,16 @@ from raftlog.machine.values.nodes import (
     unwrapped,
     walk_type,
 )
-from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names, has_own_init, undeclared_attribute
+from raftlog.machine.values.object_fields import (
+    SCALAR_TYPES,
+    field_names,
+    has_own_init,
+    set_field,
+    undeclared_attribute,
+)
 from raftlog.machine.values.ordered_sets import ORDERED, PLAIN, OrderedSet, in_order
 from raftlog.machine.values.type_tree import is_native, type_tree, zone_named
+from raftlog.machine.values.validator_effects import assigned_by
 
 MAX_JSON_DEPTH: Final = 64
 TYPE_KEY: Final = "$type"
@@ -100,7 +107,8 @@ def own_decoder(annotation: Any, use: Use) -> Callable[[Any], Any] | None:
     # msgspec would take the `Field(...)` of a pydantic dataclass for the default itself.
     fields = (field for node in walk_type(tree) if isinstance(node, OBJECT_TYPES) for field in node.fields)
     has_defaults = any(isinstance(field.default_factory, CallerDefault) for field in fields)
-    if native and not has_defaults and not has_node(tree, PydanticClass):
+    has_hooks = use.is_result and any(map(_has_changing_hook, walk_type(tree)))
+    if native and not has_defaults and not has_hooks and not has_node(tree, PydanticClass):
         return None
     return codec_of(tree, use._replace(takes_any_default=not native or use.is_state)).decode
 
@@ -443,6 +451,7 @@ class _Record(Codec):
             node, "forbid_unknown_fields", False
         )
         self._may_hide_attributes = type(node) is shapes.DataclassType and has_own_init(self._cls)
+        self._undoes_hook = use.is_result and _has_changing_hook(node)
         self.wire = (list if self._is_array else dict,)
         self.tag = getattr(node, "tag", None)
         self._head = (
@@ -494,10 +503,18 @@ class _Record(Codec):
             return {key: values[key] for key in parts if key in values}
         try:
             if isinstance(self._node, shapes.DataclassType):
-                return build_dataclass(self._cls, values)
-            return self._cls(**values)
+                value = build_dataclass(self._cls, values)
+            else:
+                value = self._cls(**values)
         except (TypeError, ValueError) as error:  # from `__post_init__`
             raise Mismatch(str(error)) from None
+        # The hook must run, as it may set other attributes, but the sender's hook has already converted the fields.
+        for field in self._fields if self._undoes_hook else ():
+            if field.key in parts:
+                sent = field.decode(parts[field.key])  # the hook may have changed the first copy in place
+                if _is_other_value(getattr(value, field.name, UNSET), sent):
+                    set_field(value, field.name, sent)
+        return value
 
     def _split(self, data: Any) -> dict[str, Raw]:
         if self._is_array:
@@ -575,6 +592,24 @@ class _Model(_Record):
             }
         )
         return model
+
+
+def _has_changing_hook(node: shapes.Type) -> bool:
+    """Return whether a type is a class whose post-init hook may change its fields."""
+    if not isinstance(node, shapes.StructType | shapes.DataclassType):
+        return False
+    cls = classes_of(node)[0]
+    return any(
+        assigned_by(getattr(cls, hook, None), cls) for hook in ("__post_init__", "__attrs_post_init__")
+    )
+
+
+def _is_other_value(held: Any, sent: Any) -> bool:
+    """Return whether a hook has changed a field's content. It may also restore a type or zone that encoding drops."""
+    with suppress(*_ERRORS):
+        if encode(held) == encode(sent):
+            return False
+    return bool(held != sent)
 
 
 def build_dataclass(cls: Any, values: Mapping[str, Any]) -> Any:

@@ -28,6 +28,14 @@ def field_names(kind: Any) -> tuple[str, ...]:
     return tuple(field.name for field in getattr(kind, "__attrs_attrs__", ()))
 
 
+def set_field(value: object, name: str, item: object) -> None:
+    """Set a field of a struct, dataclass or attrs instance, even if the class is frozen."""
+    if isinstance(value, msgspec.Struct):
+        msgspec.structs.force_setattr(value, name, item)
+    else:
+        object.__setattr__(value, name, item)
+
+
 class ObjectChecker:
     """Checks values against the types declared at one position in an argument. Nested checkers form a tree.
 

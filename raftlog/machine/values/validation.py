@@ -1,21 +1,23 @@
 """Runs pydantic's limits and validators on arguments, before a call enters the log. Replay never validates.
 
-A value is *converted* once, where it enters: pydantic fills in defaults, and validators may change the value. A node
-then *checks* the result, because a model may have been changed after its validation, or by a client with other rules.
-The check changes nothing, and skips the validators that expect raw input.
+Raw input is *converted* once, where it enters: pydantic fills in defaults, and validators may change the value. An
+object that a Python caller has built is not raw input. The client and a node then *check* a decoded copy against the
+rules of `output_schema`, because nothing may have validated an object, or it may have changed since.
 """
 
 import copy
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from decimal import Decimal
+from enum import Enum, auto
 from functools import cache, partial
-from typing import Annotated, Any, TypeAlias, get_args
+from typing import Annotated, Any, TypeAlias, get_args, get_origin
 
 import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.values import models
-from raftlog.machine.values.codec import ARGUMENTS, UnionCodec
+from raftlog.machine.values.codec import ARGUMENTS, UnionCodec, codec_of
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     ObjectType,
@@ -24,11 +26,36 @@ from raftlog.machine.values.nodes import (
     children,
     classes_of,
     has_node,
+    walk_type,
 )
+from raftlog.machine.values.object_fields import set_field
+from raftlog.machine.values.output_schema import is_default, output_validator
+from raftlog.machine.values.validator_effects import EVERYTHING, converted_by_decorators
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
+
+class _Mode(Enum):
+    """What is done to a value, which depends on where the value comes from."""
+
+    JSON = auto()
+    """Convert everything: the value and its objects were read from JSON. pydantic has built its own classes."""
+    BARE = auto()
+    """Convert what a Python caller passes, except for its objects."""
+    BUILT = auto()
+    """Convert only what lacks the annotated type: the value is part of an object that the caller has built."""
+    FOR_PYDANTIC = auto()
+    """Convert only the fields of dataclasses and structs. pydantic gets the value next, and trusts such instances."""
+    CHECK = auto()
+    CHECK_UNCONVERTED = auto()
+    """Check a bare value that is sent without conversion. The node will take it for a converter's output."""
+    CHECK_OBJECTS = auto()
+    """Check only the objects in a value. The value's other rules are for the input of its class's converter."""
+
+
 Step: TypeAlias = Callable[[Any], Any]
+_Visit: TypeAlias = Callable[[_Mode, Any], Any]
+_CHECKS = (_Mode.CHECK, _Mode.CHECK_OBJECTS)
 
 _MAX_QUOTED = 60
 _MAX_REASON = 500
@@ -59,14 +86,52 @@ def has_rules(node: shapes.Type) -> bool:
     return has_node(node, (PydanticClass, Validated))
 
 
-def converter(node: shapes.Type) -> Step:
-    """Return a function that converts a caller's value, or raises `InvalidValue`. Models are already converted."""
-    return _step(node, is_check=False)
+class ArgumentRules:
+    """The rules for a method's arguments. Methods take a call's struct, and raise `InvalidValue`."""
+
+    def __init__(self, call: shapes.StructType) -> None:
+        self._fields = _Fields(call)
+
+    def convert(self, call: Any) -> tuple[Any, ...]:
+        """Return a Python caller's arguments, converted except for the objects that the caller has built."""
+        return msgspec.structs.astuple(self._fields.visit(_Mode.BARE, call))
+
+    def convert_named(self, arguments: dict[str, Any]) -> dict[str, Any]:
+        """Convert some of a Python caller's arguments, as `convert` does."""
+        return dict(self._fields.visit(_Mode.BARE, arguments))
+
+    def convert_input(self, call: Any) -> tuple[Any, ...]:
+        """Return the converted arguments of a call that was read from JSON, or generated."""
+        return msgspec.structs.astuple(self._fields.visit(_Mode.JSON, call))
+
+    def check_unconverted(self, call: Any) -> None:
+        """Check the rules for input on the bare arguments of a call that is sent as given."""
+        self._fields.visit(_Mode.CHECK_UNCONVERTED, call)
+
+    def check(self, call: Any) -> None:
+        """Check converted arguments. Pass a decoded copy, which validators may change."""
+        self._fields.visit(_Mode.CHECK, call)
 
 
-def checker(node: shapes.Type) -> Step:
-    """Return a function that raises `InvalidValue` for a decoded value that breaks a rule. It may change the value."""
-    return _step(node, is_check=True)
+def input_converter(node: shapes.Type) -> Step:
+    """Return a function that converts raw input of a type, or raises `InvalidValue`."""
+    return partial(_visitor(node), _Mode.JSON)
+
+
+_fields_by_class: dict[Any, "_Fields"] = {}
+
+
+def build_from_input(node: PydanticClass, fields: dict[str, Any]) -> Any:
+    """Build a pydantic dataclass from fields that were read from JSON, whose plain objects are not yet converted."""
+    if node.cls not in _fields_by_class:
+        with_objects = tuple(field for field in node.fields if has_node(field.type, OBJECT_TYPES))
+        _fields_by_class[node.cls] = _Fields(msgspec.structs.replace(node, fields=with_objects))
+    revalidates = (
+        getattr(classes_of(node)[0], "__pydantic_config__", {}).get("revalidate_instances") == "always"
+    )
+    return build_from_fields(
+        node, fields if revalidates else _fields_by_class[node.cls].visit(_Mode.FOR_PYDANTIC, fields)
+    )
 
 
 def run_validator(validate: Step, value: Any, *, skipped_steps: int = 0) -> Any:
@@ -118,215 +183,206 @@ def _with_item(container: Any, path: Sequence[str | int], item: Any) -> Any:
     return items | {path[0]: _with_item(items.get(path[0]), path[1:], item)}
 
 
-def _step(node: shapes.Type, *, is_check: bool) -> Step:
+def _visitor(node: shapes.Type) -> _Visit:
     if not has_rules(node):
         return _unchanged
     if isinstance(node, PydanticClass):
-        if is_check:
-            return partial(run_validator, _checking_validator(adapter_of(node.cls).core_schema))
-        return lambda value: build_from_fields(node, value) if isinstance(value, dict) else value
-    steps = [_step(child, is_check=is_check) for child in children(node)]
+        return partial(_in_pydantic_class, node, output_validator(adapter_of(node.cls).core_schema, {}))
+    if isinstance(node, OBJECT_TYPES):
+        return partial(_in_object, node, _Fields(node))
+    visits = list(map(_visitor, children(node)))
     match node:
         case Validated():
-            return _validated_step(node, steps[0], is_check=is_check)
+            return _Annotation(node, visits[0]).visit
         case shapes.Metadata():
-            return steps[0]
+            return visits[0]
         case shapes.UnionType():
-            return partial(_in_union, UnionCodec(node, ARGUMENTS), steps)
+            return partial(_in_union, UnionCodec(node, ARGUMENTS), visits)
         case shapes.DictType():
-            return partial(_in_dict, *steps)
-        case _ if isinstance(node, OBJECT_TYPES):
-            return partial(_in_object, node, steps)
+            return partial(_in_dict, visits[0], visits[1])
         case _:
-            return partial(_in_array, steps)
+            return partial(_in_array, visits)
 
 
-def _unchanged(value: Any) -> Any:
+def _unchanged(mode: _Mode, value: Any) -> Any:
     return value
 
 
-def _validated_step(node: Validated, inner: Step, *, is_check: bool) -> Step:
+class _Annotation:
+    """The rules of one `Annotated` type, or of a special type of pydantic."""
+
+    def __init__(self, node: Validated, inner: _Visit) -> None:
+        from pydantic import BeforeValidator, Json
+        from pydantic_core import SchemaError
+
+        annotation, classes = node.annotation, classes_of(node)
+        self._inner: _Visit = _unchanged
+        if has_node(node, OBJECT_TYPES):
+            # pydantic knows no structs, and would run a model's own validators again. Leave the objects to `inner`.
+            rules = [rule for rule in models.rules_of(annotation) if not hasattr(rule, "discriminator")]
+            is_container = classes[0] in (list, dict, set, frozenset, tuple) and len(classes) == 1
+            annotation = Annotated[(classes[0] if is_container else Any, None, *rules)]
+            self._inner = inner
+        parts = get_args(annotation)
+        self._is_optional = type(None) in classes and parts[:1] == (Any,)
+        self._codec = codec_of(node, ARGUMENTS)
+        config: dict[str, Any] = {"arbitrary_types_allowed": True}
+        if not any(map(_limits_decimal, walk_type(node))):
+            config["allow_inf_nan"] = True
+        try:
+            adapter = _adapter(annotation, config)
+        except SchemaError:  # pydantic's default engine has no look-around or backreferences
+            config["regex_engine"] = "python-re"
+            adapter = _adapter(annotation, config)
+        self._convert, self._check = adapter.validate_python, output_validator(adapter.core_schema, config)
+        self._check_unconverted = output_validator(adapter.core_schema, config, is_unconverted=True)
+        parsers: Any = (BeforeValidator, Json)
+        self._is_json = any(part is Json or type(part) is parsers[1] for part in parts[1:])
+        others = [part for part in parts[1:] if part is not Json and not isinstance(part, parsers)]
+        self._convert_parsed: Step | None = None
+        """Converts a value that needs no parsing. None if the annotation has no parser."""
+        if len(others) < len(parts[1:]):
+            self._convert_parsed = _adapter(Annotated[(parts[0], None, *others)], config).validate_python
+
+    def visit(self, mode: _Mode, value: Any) -> Any:
+        if value is None and self._is_optional:
+            return None
+        if mode is _Mode.BUILT:
+            return value if self._has_type(value) else self.visit(_Mode.BARE, value)
+        value = self._inner(mode, value)
+        if mode is _Mode.CHECK_UNCONVERTED and self._has_type(value):
+            _run(self._check_unconverted, self._codec.decode(self._codec.encode(value)))
+        if mode in (_Mode.FOR_PYDANTIC, _Mode.CHECK_OBJECTS, _Mode.CHECK_UNCONVERTED):
+            return value
+        try:
+            return _run(self._check if mode is _Mode.CHECK else self._convert, value)
+        except (TypeError, AttributeError, InvalidValue) as error:
+            # A parser of text, such as `Json`, cannot read a value that already has the annotated type.
+            is_rejected = mode is _Mode.CHECK or (isinstance(error, InvalidValue) and not self._is_json)
+            if is_rejected or not self._convert_parsed or isinstance(value, str) or not self._has_type(value):
+                raise
+        return _run(self._convert_parsed, value)
+
+    def _has_type(self, value: Any) -> bool:
+        """Return whether a node could decode a value as it is."""
+        try:
+            self._codec.decode(self._codec.encode(value))
+        except (TypeError, ValueError, OverflowError, LookupError):
+            return False
+        return True
+
+
+def _adapter(annotation: Any, config: Any) -> Any:
     from pydantic import TypeAdapter
 
-    annotation = node.annotation
-    if has_node(node, OBJECT_TYPES):
-        # pydantic knows no structs, and would run a model's own validators again. Leave the objects to `inner`.
-        rules = [rule for rule in models.rules_of(annotation) if not hasattr(rule, "discriminator")]
-        classes = classes_of(node)
-        base: Any = (
-            classes[0] if classes[0] in (list, dict, set, frozenset, tuple) and len(classes) == 1 else Any
-        )
-        annotation = Annotated[(base, None, *rules)]
-    else:
-        inner = _unchanged
     # Within a tuple, pydantic accepts a configuration for any type.
-    adapter = TypeAdapter[Any](tuple[annotation], config={"arbitrary_types_allowed": True})  # type: ignore[valid-type]
-    validate = _checking_validator(adapter.core_schema) if is_check else adapter.validate_python
-    is_optional = type(None) in classes_of(node) and get_args(annotation)[:1] == (Any,)
-
-    def step(value: Any) -> Any:
-        return (
-            None
-            if value is None and is_optional
-            else run_validator(validate, (inner(value),), skipped_steps=1)[0]
-        )
-
-    return step
+    return TypeAdapter[Any](tuple[annotation], config=config)
 
 
-def _at(place: str | int, step: Step, value: Any) -> Any:
+def _run(validate: Step, value: Any) -> Any:
+    return run_validator(validate, (value,), skipped_steps=1)[0]
+
+
+def _limits_decimal(node: shapes.Type) -> bool:
+    """Return whether a type is a `Decimal` with a limit or validator. A description must not make it finite."""
+    rules = (
+        models.rules_of(node.annotation)
+        if isinstance(node, Validated) and Decimal in classes_of(node)
+        else ()
+    )
+    return any(
+        models.is_rule(rule)
+        and not models.is_field_info(rule)
+        and type(rule).__name__ not in ("PlainSerializer", "WrapSerializer", "WithJsonSchema", "Examples")
+        for rule in rules
+    )
+
+
+class _Fields:
+    """The rules for the fields of one class."""
+
+    def __init__(self, node: ObjectType) -> None:
+        self._visits = [(field, _visitor(field.type)) for field in node.fields if has_rules(field.type)]
+        self._converted = converted_by_decorators(get_origin(node.cls) or node.cls) if self._visits else set()
+
+    def visit(self, mode: _Mode, value: Any) -> Any:
+        """Visit the fields of an object or dict. Return a copy if any has changed."""
+        changes = {}
+        get = value.get if isinstance(value, dict) else partial(getattr, value)
+        for field, visit in self._visits:
+            item = get(field.name, msgspec.UNSET)
+            if item is msgspec.UNSET or is_default(item, field.default):
+                continue
+            is_output = mode is _Mode.CHECK and self._converted & {field.name, EVERYTHING}
+            if (
+                result := _at(field.name, visit, _Mode.CHECK_OBJECTS if is_output else mode, item)
+            ) is not item:
+                changes[field.name] = result
+        if not changes:
+            return value
+        if isinstance(value, dict):
+            return value | changes
+        if hasattr(value, "_replace"):
+            return value._replace(**changes)
+        value = copy.copy(value)
+        for name, item in changes.items():
+            set_field(value, name, item)
+        return value
+
+
+def _at(place: str | int, visit: _Visit, mode: _Mode, value: Any) -> Any:
     try:
-        return step(value)
+        return visit(mode, value)
     except InvalidValue as error:
         raise error.within(place) from None
 
 
-def _in_union(union: UnionCodec, steps: list[Step], value: Any) -> Any:
-    pairs = list(zip(union.alternatives, steps, strict=True))
-    candidates = [step for codec, step in pairs if isinstance(value, codec.classes)]
+def _in_pydantic_class(node: PydanticClass, check: Step, mode: _Mode, value: Any) -> Any:
+    if mode in _CHECKS:
+        return run_validator(check, value)
+    is_raw = isinstance(value, dict) and mode is not _Mode.CHECK_UNCONVERTED
+    return build_from_fields(node, value) if is_raw else value
+
+
+def _in_object(node: ObjectType, fields: _Fields, mode: _Mode, value: Any) -> Any:
+    if mode is _Mode.CHECK_UNCONVERTED:
+        return value
+    if mode in (_Mode.BARE, _Mode.BUILT):
+        is_raw = isinstance(value, dict) and not isinstance(node, shapes.TypedDictType)
+        mode = _Mode.BARE if is_raw else _Mode.BUILT
+    elif mode is _Mode.FOR_PYDANTIC and isinstance(node, shapes.DataclassType | shapes.StructType):
+        mode = _Mode.JSON
+    return fields.visit(_Mode.CHECK if mode in _CHECKS else mode, value)
+
+
+def _in_union(union: UnionCodec, visits: list[_Visit], mode: _Mode, value: Any) -> Any:
+    pairs = list(zip(union.alternatives, visits, strict=True))
+    candidates = [visit for codec, visit in pairs if isinstance(value, codec.classes)]
     if len(candidates) > 1:  # `list[PositiveInt] | list[str]` must not take -1 as a list of strings
         with suppress(TypeError):
             name = union.choose(value).name
-            candidates = [step for codec, step in pairs if codec.name == name]
+            candidates = [visit for codec, visit in pairs if codec.name == name]
     errors = []
-    for step in candidates or [step for step in steps if step is not _unchanged]:
+    for visit in candidates or [visit for visit in visits if visit is not _unchanged]:
         try:
-            return step(value)
+            return visit(mode, value)
         except InvalidValue as error:
             errors.append(error)
     raise errors[0]
 
 
-def _in_array(steps: list[Step], value: Any) -> Any:
+def _in_array(visits: list[_Visit], mode: _Mode, value: Any) -> Any:
     # Here and below, the encoder reports a value of the wrong type.
     for cls in (list, tuple, set, frozenset):
         if isinstance(value, cls):
-            return cls(_at(at, steps[at % len(steps)], item) for at, item in enumerate(value))
+            return cls(_at(at, visits[at % len(visits)], mode, item) for at, item in enumerate(value))
     return value
 
 
-def _in_dict(key_step: Step, value_step: Step, value: Any) -> Any:
+def _in_dict(visit_key: _Visit, visit_item: _Visit, mode: _Mode, value: Any) -> Any:
     if not isinstance(value, dict):
         return value
-    return {_at(str(key), key_step, key): _at(str(key), value_step, item) for key, item in value.items()}
-
-
-def _in_object(node: ObjectType, steps: list[Step], value: Any) -> Any:
-    changes = {}
-    for field, step in zip(node.fields, steps, strict=True):
-        get = value.get if isinstance(value, dict) else partial(getattr, value)
-        item = get(field.name, msgspec.UNSET)
-        if step is not _unchanged and item is not msgspec.UNSET and not _is_same(item, field.default):
-            changes[field.name] = _at(field.name, step, item)
-    if not changes:
-        return value
-    if isinstance(value, dict):
-        return value | changes
-    if hasattr(value, "_replace"):
-        return value._replace(**changes)
-    value = copy.copy(value)
-    for name, item in changes.items():
-        (msgspec.structs.force_setattr if isinstance(value, msgspec.Struct) else object.__setattr__)(
-            value, name, item
-        )
-    return value
-
-
-def _is_same(value: object, default: object) -> bool:
-    """Return whether a value is its field's default, which pydantic does not validate."""
-    return value is default or value == default
-
-
-# -- the check of converted values
-
-
-def _checking_validator(schema: Any) -> Step:
-    from pydantic_core import SchemaValidator
-
-    return partial(SchemaValidator(_checking_schema(schema, {})).validate_python, strict=False)
-
-
-def _checking_schema(schema: Any, definitions: Mapping[str, Any]) -> Any:
-    """Rewrite a core schema of pydantic so that it takes its own output: instances, without aliases or raw input."""
-    if isinstance(schema, list | tuple):
-        return type(schema)(_checking_schema(part, definitions) for part in schema)
-    if not isinstance(schema, dict):
-        return schema
-    if not isinstance(kind := schema.get("type"), str):  # the fields of a class, or the choices of a union
-        return {key: _checking_schema(part, definitions) for key, part in schema.items()}
-    if kind == "definitions":
-        return _checking_schema(schema["schema"], {part["ref"]: part for part in schema["definitions"]})
-    if kind == "definition-ref":  # only `JsonValue` is recursive
-        others = dict(definitions)
-        return _checking_schema(others.pop(schema["schema_ref"], {"type": "any"}), others)
-    if (replacement := _without_raw_input(schema)) is not None:
-        return _checking_schema(replacement, definitions)
-    rewritten = {
-        key: _checking_schema(part, definitions)
-        if key.endswith(("schema", "fields", "choices", "steps"))
-        else part
-        for key, part in schema.items()
-        if key
-        not in (
-            "ref",
-            "validation_alias",
-            "validate_default",
-            "serialization",
-            "metadata",
-            "computed_fields",
-            "init",
-        )
+    return {
+        _at(str(key), visit_key, mode, key): _at(str(key), visit_item, mode, item)
+        for key, item in value.items()
     }
-    return _instance_schema(rewritten) if kind in ("model", "dataclass") else rewritten
-
-
-def _without_raw_input(schema: Any) -> Any:
-    """Return what replaces a schema that expects a caller's raw input, or None for any other schema."""
-    kind, anything = schema["type"], {"type": "any"}
-    if kind == "json":
-        return schema.get("schema", anything)
-    if kind == "str" and "pattern" in schema and (schema.get("to_lower") or schema.get("to_upper")):
-        return {key: part for key, part in schema.items() if key != "pattern"}
-    if not kind.startswith("function-"):
-        return None
-    function = schema["function"]["function"]
-    if models.is_of_pydantic(function := getattr(function, "func", function)):
-        return anything if getattr(function, "__name__", "").startswith("decode") else None  # base64
-    if "context" in getattr(getattr(function, "__code__", None), "co_names", ()):  # only the caller has one
-        return schema.get("schema", anything)
-    if kind == "function-wrap":  # it may return a value that the wrapped schema rejects
-        return schema["schema"] if "cls" in schema["schema"] else anything
-    return {"function-before": schema.get("schema"), "function-plain": anything}.get(kind)
-
-
-def _instance_schema(schema: Any) -> Any:
-    """Return a schema that validates the fields of an instance, without building another instance."""
-    from pydantic_core import SchemaValidator, core_schema
-
-    cls, is_root = schema["cls"], schema.get("root_model")
-    config: Any = {**schema.get("config", {}), "validate_default": False}
-    validate = SchemaValidator(schema["schema"], config).validate_python
-    fields = {} if is_root else schema["schema"]["fields"]
-    fields = fields if isinstance(fields, dict) else {field["name"]: field for field in fields}
-    defaults = {name: _constant_default(field["schema"]) for name, field in fields.items()}
-
-    def check(value: Any) -> Any:
-        if not isinstance(value, cls):
-            raise ValueError(f"expected {cls.__name__}")
-        values = vars(value) if models.is_model(cls) else {name: getattr(value, name) for name in defaults}
-        given = {
-            name: values[name] for name, default in defaults.items() if not _is_same(values[name], default)
-        }
-        validate(value.root if is_root else given, strict=False)
-        return value
-
-    return core_schema.no_info_plain_validator_function(check)
-
-
-def _constant_default(schema: Any) -> Any:
-    factory = schema.get("default_factory")
-    return (
-        factory()
-        if factory and models.is_constant_factory(factory)
-        else schema.get("default", msgspec.NODEFAULT)
-    )

@@ -27,6 +27,7 @@ from raftlog.machine.values.ordered_sets import in_order
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.console.page import (
     MAX_ROWS,
+    OBJECTS,
     RECHECK,
     Action,
     ConsolePage,
@@ -183,7 +184,7 @@ class MachinePages:
             try:
                 with user_code(FailureKind.INVALID, method.call.where, passes=(ValueError, RecursionError)):
                     fixed_arguments, recheck = _split_recheck(page_request.given)
-                    arguments = decode_arguments(method, form.arguments(fixed_arguments, page_request.typed))
+                    arguments = _arguments(method, form, fixed_arguments, page_request.typed)
             except (ValueError, RecursionError) as error:
                 page.error(f"Nothing was done: {_reword_validation_error(error)}.")
                 return
@@ -195,8 +196,8 @@ class MachinePages:
                     )
                     return
                 method, (fixed_arguments, _) = method_named(kind, action.method), _split_recheck(action.given)
-                arguments = decode_arguments(
-                    method, forms_of(kind)[method.name].arguments(fixed_arguments, page_request.typed)
+                arguments = _arguments(
+                    method, forms_of(kind)[method.name], fixed_arguments, page_request.typed
                 )
             if form.is_query:
                 value = await page.call(method, *arguments)
@@ -484,6 +485,15 @@ async def _default_view(
             page.refreshes = False  # each refresh would log another traceback
     if not argless_queries:
         page.line("This page shows the results of queries that need no arguments. This class has none.")
+
+
+def _arguments(
+    method: Method[..., ..., Any], form: Form, given: str, typed: Mapping[str, str | None]
+) -> tuple[Any, ...]:
+    """Decode a call's arguments from those that a button gives and those that the visitor has typed."""
+    values = msgspec.json.decode(form.arguments(given, typed), type=dict[str, msgspec.Raw])
+    objects = msgspec.json.decode(values.pop(OBJECTS, b"{}"), type=dict[str, bytes])
+    return decode_arguments(method, msgspec.json.encode(values), objects)
 
 
 def _split_recheck(given: str) -> tuple[str, Recheck | None]:

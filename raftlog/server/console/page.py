@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, ParamSpec, TypeVar
 import msgspec
 
 from raftlog.admin.values import RecordGroupStatus
-from raftlog.machine.calls import fields_of, is_query
+from raftlog.machine.calls import encode_objects, fields_of, is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
@@ -26,6 +26,8 @@ P = ParamSpec("P")
 R = TypeVar("R")
 MAX_ROWS: Final = 200
 """Max rows shown in a table."""
+OBJECTS = "$objects"
+"""The key in `Action.given` of the arguments from `encode_objects`."""
 RECHECK: Final = "$recheck"
 """The key of a `Recheck` in `Action.given`. No parameter can have this name."""
 _CELL_CHARACTERS = 200
@@ -287,6 +289,11 @@ class ConsolePage:
         """
         if not self.may_write:
             return Cell("")
+        with suppress(TypeError, ValueError):  # the click reports an invalid argument
+            if objects := encode_objects(command, given):
+                given = {name: value for name, value in given.items() if name not in objects} | {
+                    OBJECTS: objects
+                }
         if recheck is not None:
             given = {**given, RECHECK: Recheck(recheck, self._parameters)}
         arguments = msgspec.json.encode(given).decode()

@@ -45,7 +45,7 @@ class PastReader:
         Raises:
             PastUnavailable: there is no archive, or the moment cannot be restored from it.
         """
-        body = encode_call(query, *args, **kwargs)
+        body = encode_call(query.without_conversion(), *args, **kwargs)
         async with self._lock:
             if self._loaded != (machine, moment):
                 await self._open(machine, moment)

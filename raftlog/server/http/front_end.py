@@ -20,6 +20,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client import Client
+from raftlog.machine.calls import InvalidArgument, check_unconverted
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form
@@ -33,6 +34,7 @@ from raftlog.server.http.call_runner import (
     CALL_PARAMETERS,
     INDEX_HEADER,
     declared_error,
+    failure_of,
     form_response,
     run_call,
 )
@@ -107,6 +109,10 @@ class FrontEndNode:
                 501, f"this route needs {method.call.where}, which {machine.kind.name} has replaced"
             )
         arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
+        try:
+            check_unconverted(own.call, *arguments)
+        except InvalidArgument as error:
+            raise HttpRefused.of(failure_of(request, machine, own, error)) from None
         result: R = await run_call(
             request, machine, own, arguments, deadline=self._deadline, level=self._level
         )

@@ -2,11 +2,13 @@
 
 import ast
 import re
+from typing import Annotated
 
 import pytest
+from pydantic import AfterValidator, Field
 
 from jepsen_like import SimulationFailed, simulate
-from raftlog import ANY_SHARD, Context, Machine, MachineError, command, query
+from raftlog import ANY_SHARD, Context, InvalidArgument, Machine, MachineError, command, query
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import shard_of_key
 from statemachines.counter import Counter
@@ -144,3 +146,35 @@ def test_a_call_that_fits_any_shard_runs() -> None:
         assert await client.call(Batches.order_all, []) == 0
 
     simulate(Batches, workload, **BRIEF)
+
+
+class Guests(Machine):
+    names: tuple[str, ...] = ()
+
+    @command(shard_by="name")
+    def greet(
+        self, name: Annotated[str, Field(max_length=3), AfterValidator(lambda name: name + "~")]
+    ) -> int:
+        self.names = (name,)
+        return len(name)  # the generator would reuse a returned name as raw input
+
+
+@pytest.mark.medium
+def test_a_generated_argument_is_converted_once() -> None:
+    seen = set()
+
+    def note(shards):
+        seen.update(name.count("~") for guests in shards for name in guests.names)
+
+    simulate(Guests, invariant=note, **BRIEF)
+    assert seen == {1}
+
+
+@pytest.mark.medium
+def test_the_async_client_checks_a_bare_argument_and_sends_it_as_given() -> None:
+    async def workload(client, random):
+        assert await client.call(Guests.greet, "ann") == 3
+        with pytest.raises(InvalidArgument):
+            await client.call(Guests.greet, "annabel")
+
+    simulate(Guests, workload, **BRIEF)

@@ -265,8 +265,6 @@ def test_a_result_that_would_arrive_changed_is_reported() -> None:
         def double(self) -> Doubled:
             return Doubled(1)
 
-    for method in (Shop.find, Shop.double):
-        with pytest.raises(
-            CheckFailed, match=f"Shop.{method.name}.* returns an object that changes when it is"
-        ):
-            check_machine(Shop, [encode_call(method)], hash_seeds=())
+    with pytest.raises(CheckFailed, match=r"Shop\.find.* returns an object that changes when it is"):
+        check_machine(Shop, [encode_call(Shop.find)], hash_seeds=())
+    assert decode_result(Shop.double, Shop().apply(encode_call(Shop.double), Context())) == Doubled(1)
