@@ -18,6 +18,7 @@ from raftlog.core.membership import Member
 from raftlog.core.split import is_layout_name, replacing_split
 from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
+from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.split_routing import is_rejected_by_split
@@ -316,6 +317,11 @@ class OwnNode:
             return attached.restored_at(0)
         node = self._running(group)
         return self._view(group).restored_at if node is None else node.restored_at(self._group)
+
+    @staticmethod
+    def event_decoder(kind: type[Any]) -> Callable[[bytes], Any]:
+        """Return the function that decodes the `body` of an event of this class, as subscribers do."""
+        return lenient_decoder(kind)
 
     async def events(
         self, group: int, start: Position, *, wait: float = 0.0, kinds: tuple[str, ...] = ()

@@ -87,7 +87,10 @@ def without_schema(value: Any) -> Any:
 
 def event_types(kind: Any) -> dict[str, str]:
     """Return Connect's type for each field of an event class that is annotated as a number, a bool or bytes."""
-    types, struct = dict[str, str](), msgspec.inspect.type_info(kind)
+    try:
+        types, struct = dict[str, str](), msgspec.inspect.type_info(kind)
+    except TypeError:  # a union that msgspec lacks: the values decide
+        return {}
     for field in getattr(struct, "fields", ()):
         options = {type(option) for option in getattr(field.type, "types", [field.type])} - {
             msgspec.inspect.NoneType

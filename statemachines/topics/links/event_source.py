@@ -62,9 +62,10 @@ class EventSource(Worker[EventsLink, Cursor]):
     async def run(self) -> None:
         await self.load_size_limit()
         await self.other_end.catch_up()
-        self._decoders = self._wanted_kinds()
+        kinds = self._wanted_kinds()
+        self._decoders = {name: OwnNode.event_decoder(kind) for name, kind in kinds.items()}
         if self.link.schemas is True:
-            self._types = {kind: event_types(decoder.type) for kind, decoder in self._decoders.items()}
+            self._types = {name: event_types(kind) for name, kind in kinds.items()}
         node = self.other_end.node
         if node.machine_by_id(self.cursor.machine).children():
             if self.cursor.cluster != self.cluster:
@@ -130,14 +131,14 @@ class EventSource(Worker[EventsLink, Cursor]):
                 stored_at = self.clock()
             await asyncio.sleep(0)
 
-    def _wanted_kinds(self) -> dict[str, msgspec.msgpack.Decoder[Any]]:
+    def _wanted_kinds(self) -> dict[str, type[Any]]:
         machine = self.other_end.node.machine_class
         known = {kind.__name__: kind for kind in (machine.emits if machine is not None else ())}
         if not known:
             raise LinkBlocked(f"{self.link.machine} emits no events; for a database, name a table")
         if unknown := set(self.link.events) - set(known):
             raise LinkBlocked(f"{self.link.machine} emits no {min(unknown)}, only: {', '.join(known)}")
-        return {name: msgspec.msgpack.Decoder(known[name]) for name in self.link.events or known}
+        return {name: known[name] for name in self.link.events or known}
 
     async def _begin(self) -> None:
         """Move the cursor to the oldest retained event, or after a restore to the first event after the backup."""
@@ -223,9 +224,18 @@ class EventSource(Worker[EventsLink, Cursor]):
         headers = [(b"id", str(position).encode()), (b"type", kind.encode())]
         if body is None:
             headers.append((b"unavailable", b"the event is too large for a record"))
-        fields = {} if body is None else msgspec.structs.asdict(self._decoders[kind].decode(body))
-        value = msgspec.json.encode(fields)
+        value = b"{}" if body is None else _event_json(self._decoders[kind](body))
         if self.link.schemas is True:
             value = encode_event(f"{self.link.machine}.{kind}", msgspec.json.decode(value), self._types[kind])
             return Message(encode_event_key(key) if key else None, value, self.log_time, headers)
         return Message(key.encode() or None, value, self.log_time, headers)
+
+
+def _event_json(event: object) -> bytes:
+    """Encode an event as a JSON object. A pydantic model has its own JSON, and paths and addresses become text."""
+
+    def to_builtin(value: Any) -> object:
+        return value.model_dump(mode="json", by_alias=True) if hasattr(value, "model_dump") else str(value)
+
+    fields = msgspec.structs.asdict(event) if isinstance(event, msgspec.Struct) else event
+    return msgspec.json.encode(fields, enc_hook=to_builtin)
