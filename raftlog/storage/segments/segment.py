@@ -62,10 +62,12 @@ async def create_first_segment(
 
 
 async def remove_unfinished(disk: Disk) -> None:
-    """Remove the files that a crash left under temporary names."""
+    """Remove the files that a crash left under temporary names, but no stray file such as `ca.pem.new`."""
     disk = at_step(disk, "leftovers")
-    for name in await disk.names():
-        if name.endswith(TEMPORARY):
+    for name in (names := await disk.names()):
+        final = name.removesuffix(TEMPORARY)
+        # The node's small files have no extension. The first write of such a file removes its own leftover.
+        if final != name and (segment_sequence(final) is not None or (final in names and final.isalpha())):
             await disk.remove(name)
     # Sync even if nothing was removed: a name that is visible now may still be lost in a power failure.
     await disk.sync_names()

@@ -79,8 +79,9 @@ async def test_a_missing_cluster_id_is_read_from_the_log_even_on_a_full_disk() -
 async def test_unfinished_new_files_are_removed_at_start() -> None:
     files, _ = await member()
     aside = {"identity.new": bytes(SECTOR), "0000000000000009.seg.new": bytes(SEGMENT)}
-    disk = disk_with({**files, **aside})
+    disk = disk_with({**files, **aside, "ca.pem.new": bytes(SECTOR), "notes.new": bytes(SECTOR)})
     wal = await start(disk)
+    assert {"ca.pem.new", "notes.new"} <= set(await disk.names())
     assert not [name for name in await disk.names() if name.endswith(".new") and name in aside]
     await wal.close()
 
