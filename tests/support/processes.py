@@ -8,6 +8,7 @@ import io
 import json
 import logging
 import os
+import shlex
 import subprocess
 import sys
 import threading
@@ -26,6 +27,8 @@ from tests.support import ROOT
 
 TIMEOUT = 240.0
 """The seconds after which a process counts as hung. The limit is long, so that a busy host does not fail tests."""
+PYTHON_SHEBANG = f"#!/usr/bin/env -S {shlex.quote(sys.executable)}"
+"""The first line of a Python script. The kernel would end the interpreter's path at a space."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ import fcntl
 import os
 import pty
 import select
+import shlex
 import shutil
 import signal
 import subprocess
@@ -25,7 +26,7 @@ from statemachines.held import holder_of
 from statemachines.lock import Locks
 from tests.support import ROOT
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT
+from tests.support.processes import PYTHON_SHEBANG, TIMEOUT
 
 pytestmark = [
     pytest.mark.slow,
@@ -47,7 +48,7 @@ FILES = {
         echo "@$open"
     """,
     # Reports the signals that it gets, until SIGWINCH. Pending signals are taken lowest number first.
-    "signals": f"""#!{sys.executable} -IS
+    "signals": f"""{PYTHON_SHEBANG} -IS
 import signal
 wanted = [signal.SIGINT, signal.SIGTERM, signal.SIGWINCH]
 signal.pthread_sigmask(signal.SIG_BLOCK, wanted)
@@ -225,7 +226,7 @@ def shell_in(folder: Path, lock: str) -> Iterator[Terminal]:
 
 
 def raftlog_lock(node: str, prefix: str) -> str:
-    return f'{sys.executable} -m raftlog lock "{prefix}$name" --node {node} --ttl 1h $LINGER -- "$@"'
+    return f'{shlex.quote(sys.executable)} -m raftlog lock "{prefix}$name" --node {node} --ttl 1h $LINGER -- "$@"'
 
 
 def is_flocked(path: Path) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import pty
+import shlex
 import signal
 import subprocess
 import sys
@@ -196,7 +197,8 @@ def test_a_short_cron_job_runs_once(node: str) -> None:
 
 @pytest.mark.linux
 def test_a_command_may_read_from_the_terminal(node: str) -> None:
-    script = f"{sys.executable} -m raftlog lock tty --node {node} -- head -n 1; read word; echo again $word"
+    python = shlex.quote(sys.executable)
+    script = f"{python} -m raftlog lock tty --node {node} -- head -n 1; read word; echo again $word"
     ours, theirs = pty.openpty()
     with subprocess.Popen(
         ["setsid", "--ctty", "sh", "-c", script], stdin=theirs, stdout=theirs, cwd=ROOT

@@ -2,18 +2,17 @@
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from statemachines.kv.cli import hyphen
-from tests.support.processes import TIMEOUT
+from tests.support.processes import PYTHON_SHEBANG, TIMEOUT
 
 pytestmark = pytest.mark.real
 
 # Loading the module by its path avoids the import of raftlog.
-PUT = f"""#!{sys.executable}
+PUT = f"""{PYTHON_SHEBANG}
 import runpy, sys
 key, value = sys.argv[1:]
 is_input = value == "-" and runpy.run_path({hyphen.__file__!r})["means_input"](key.encode())
