@@ -30,6 +30,7 @@ from raftlog.admin.group_view import group_views
 from raftlog.admin.machines import add_machine
 from raftlog.admin.members import Members
 from raftlog.machine.naming import MachineFlag
+from raftlog.util.event_loop import ungrouped
 from statemachines.kv import Changed, KeyValue, Put
 
 _PREFIX = "hot/"
@@ -226,11 +227,16 @@ def main(keys: int, kill: bool, place: pathlib.Path | None, wants_json: bool) ->
     The command fails if a call fails, a history is not linearizable, or a subscriber misses or repeats an event.
     """
     try:
-        with ProgressBar() as bar, scratch_directory(place) as directory, RaftlogNodes(directory) as nodes:
+        with (
+            ungrouped(ChildFailed, CallError),
+            ProgressBar() as bar,
+            scratch_directory(place) as directory,
+            RaftlogNodes(directory) as nodes,
+        ):
             steps = asyncio.run(_measure(nodes, "kv", keys, kill, bar))
             steps += asyncio.run(_measure(nodes, "visits", keys // 10, kill, bar))
-    except* (ChildFailed, CallError) as failures:
-        raise click.ClickException(repr(failures.exceptions[0])) from None
+    except (ChildFailed, CallError) as failure:
+        raise click.ClickException(repr(failure)) from None
     columns = ["shards", "keys per parent", "seconds", "kills", "calls", "longest wait s", "node MiB"]
     shown = table("Splits", ["state machine"], columns)
     for step in steps:

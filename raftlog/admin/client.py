@@ -37,7 +37,7 @@ from raftlog.core.placement import PlacementChange
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
-from raftlog.util.event_loop import require_asyncio
+from raftlog.util.event_loop import require_asyncio, ungrouped
 
 __all__ = ["Absent", "Forbidden", "Operator", "Refused", "Unreachable"]
 
@@ -98,11 +98,9 @@ class Operator:
                 return error
 
         unique_addresses = list(dict.fromkeys(addresses))
-        try:
+        with ungrouped(BadTlsFiles):
             async with asyncio.TaskGroup() as tasks:
                 answers = [tasks.create_task(status_or_error(address)) for address in unique_addresses]
-        except* BadTlsFiles as errors:
-            raise errors.exceptions[0] from None
         return {address: answer.result() for address, answer in zip(unique_addresses, answers, strict=True)}
 
     async def initialise(self, address: str, cluster: ClusterId, membership: Membership) -> None:

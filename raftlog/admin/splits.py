@@ -12,6 +12,7 @@ from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.values import DividedParent, SplitStatus
 from raftlog.core.ids import GroupId
 from raftlog.core.split import KEEP_PARENTS
+from raftlog.util.event_loop import ungrouped
 
 KEEP_PARENTS_SECONDS = KEEP_PARENTS / 1e6
 PATIENCE = 120.0
@@ -208,11 +209,9 @@ async def _divide(members: Members, request: methods.DivideParent, timeout: floa
 
 async def _divide_at(operator: Operator, address: str, request: methods.DivideParent) -> DividedParent:
     """Wait for a dry run, which may take minutes, for as long as the node responds to other requests."""
-    try:
+    with ungrouped(Unreachable, Refused):
         async with asyncio.TaskGroup() as tasks:
             dividing = tasks.create_task(operator.call(address, methods.DIVIDE_PARENT, request))
             while not (await asyncio.wait([dividing], timeout=_PROBE_SECONDS))[0]:
                 await operator.status(address, timeout=2 * _PROBE_SECONDS)
-    except* (Unreachable, Refused) as errors:
-        raise errors.exceptions[0] from None
     return dividing.result()

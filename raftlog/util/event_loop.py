@@ -1,7 +1,8 @@
 """Helpers for asyncio: a check for a running event loop, an event, a restartable timer, and adapters."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, TypeVar
 
 USE_BLOCKING_CLIENT: Final = "use BlockingClient, under trio in a thread (`trio.to_thread.run_sync`)"
@@ -108,3 +109,17 @@ def future_of_callback(function: Callable[[Callable[[T], None]], object]) -> "as
 async def thread_if_large(size: int, work: Callable[[], T]) -> T:
     """Run Python code that processes `size` bytes: on a thread if it could otherwise delay the node's heartbeats."""
     return work() if size <= 32 << 10 else await asyncio.to_thread(work)
+
+
+@contextmanager
+def ungrouped(*kinds: type[Exception]) -> Iterator[None]:
+    """Raise the first error of an exception group by itself, if all its errors are of these kinds.
+
+    Raising in `except*` does not do that before Python 3.11.4, which wraps the error in a new group.
+    """
+    try:
+        yield
+    except ExceptionGroup as group:
+        if group.split(kinds)[1] is not None:
+            raise
+        raise group.exceptions[0] from None

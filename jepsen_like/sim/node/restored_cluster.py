@@ -48,6 +48,7 @@ from raftlog.testing.determinism_guard import outside
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.server import SimOptions, SimPorts, SimServer
+from raftlog.util.event_loop import ungrouped
 from statemachines.topics import Topics
 from statemachines.topics.record_group import RecordGroup
 
@@ -99,9 +100,10 @@ async def check_restored_split(world: World, workload: JournalWriters, file: Pat
 
         async def use(caller: Caller) -> None:
             try:
-                await workload.audit_restored(caller, moment)
-            except* CallError as errors:
-                raise Violation("G19", f"a restored cluster does not serve: {errors.exceptions[0]}") from None
+                with ungrouped(CallError):
+                    await workload.audit_restored(caller, moment)
+            except CallError as error:
+                raise Violation("G19", f"a restored cluster does not serve: {error}") from None
 
         if not await world.wait_until(round(_TIMEOUT * 1e6), is_settled):
             raise Violation("G19", f"a restored cluster does not end its split within {_TIMEOUT} s")
