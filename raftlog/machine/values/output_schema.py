@@ -1,7 +1,7 @@
 """Rewrites a core schema of pydantic, which describes input, into the rules that hold for its output.
 
 The result takes instances, without aliases. It has no converter, and none of the rules that precede a converter: a
-password of at most 40 characters may have a hash of 64.
+password of at most 40 characters may have a hash of 64. Only the sign of a number stays limited.
 """
 
 import re
@@ -145,7 +145,7 @@ def _function_schema(schema: Any, scope: _Scope) -> Any:
     else:
         converted = {EVERYTHING} if cls is None else assigned_by(function, cls)
     if converted and cls is None:
-        return _objects_schema(inner, scope)
+        return _sign_schema(schema, target, scope) or _objects_schema(inner, scope)
     scope = scope._replace(converted=scope.converted | converted)
     # Only the caller has a context, and the other fields as they were.
     names = getattr(getattr(getattr(function, "func", function), "__code__", None), "co_names", ())
@@ -157,6 +157,30 @@ def _function_schema(schema: Any, scope: _Scope) -> Any:
         if is_after and not (scope.converted or lacks_info)
         else _rewrite(inner, scope)
     )
+
+
+def _sign_schema(converter: Any, number: Any, scope: _Scope) -> Any:
+    """Return a schema that limits the sign of a converted number as its input is limited, or None if that is not.
+
+    Rounding and scaling keep the sign, so a negative result of `gt=0` was never validated. A converter that negates
+    shows that on the opposite number.
+    """
+    if (
+        number["type"] not in ("int", "float", "decimal")
+        or max(number.get(key, -1) for key in ("gt", "ge")) < 0
+    ):
+        return None
+    has_sign = _validator({"type": number["type"], "gt" if number.get("gt") == 0 else "ge": 0}, scope.config)
+
+    def check(value: Any) -> None:
+        if value is None or value > 0:
+            return
+        with suppress(Exception):  # the limit applies
+            if value < 0 and _validator(converter, scope.config)(-value) < 0:
+                return
+        has_sign(value)
+
+    return _check_schema(check)
 
 
 def _instance_schema(schema: Any, scope: _Scope) -> Any:

@@ -345,11 +345,12 @@ def _in_pydantic_class(node: PydanticClass, check: Step, mode: _Mode, value: Any
 
 
 def _in_object(node: ObjectType, fields: _Fields, mode: _Mode, value: Any) -> Any:
-    if mode is _Mode.CHECK_UNCONVERTED:
+    # A `TypedDict` is a dict: like a list, it is as raw as the place that holds it.
+    is_object = not isinstance(node, shapes.TypedDictType)
+    if is_object and mode is _Mode.CHECK_UNCONVERTED:
         return value
-    if mode in (_Mode.BARE, _Mode.BUILT):
-        is_raw = isinstance(value, dict) and not isinstance(node, shapes.TypedDictType)
-        mode = _Mode.BARE if is_raw else _Mode.BUILT
+    if is_object and mode in (_Mode.BARE, _Mode.BUILT):
+        mode = _Mode.BARE if isinstance(value, dict) else _Mode.BUILT
     elif mode is _Mode.FOR_PYDANTIC and isinstance(node, shapes.DataclassType | shapes.StructType):
         mode = _Mode.JSON
     return fields.visit(_Mode.CHECK if mode in _CHECKS else mode, value)

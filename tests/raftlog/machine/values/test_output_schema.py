@@ -51,6 +51,8 @@ Small = Annotated[int, Field(gt=0, le=20), AfterValidator(to_cents)]
 CONVERSIONS = [
     (Cents, "12.50", 1250),
     (Small, 12, 1200),
+    (Annotated[PositiveInt, AfterValidator(lambda debit: -100 * debit)], 12, -1200),
+    (Annotated[int, Field(ge=1), AfterValidator(lambda page: page - 1)], 1, 0),
     (Annotated[int, PlainValidator(to_cents)], 12, 1200),
     (Annotated[int, Field(le=20), WrapValidator(lambda value, inner: inner(value) * 100)], 12, 1200),
     (Annotated[str, StringConstraints(to_lower=True, pattern="^[A-Z][a-z]+$")], "Ann", "ann"),
@@ -95,6 +97,10 @@ def from_json(annotation, data, read=read_arguments):
 def test_a_field_is_converted_from_json_but_not_in_a_built_object(kind, annotation, raw, converted):
     cls = holder(kind, annotation)
     built = cls(x=converted if kind in PLAIN else raw)
+    if kind == "typed dict":  # a dict is raw input, unless a built object holds it
+        outer = holder("dataclass", cls, "Outer")
+        assert from_python(outer, outer(built)).x == built
+        built = cls(x=raw)
     assert content(from_python(dict[str, list[cls | None]], {"k": [built]})["k"][0]) == converted
     assert content(from_json(cls, {"x": raw})) == converted
 
@@ -128,6 +134,9 @@ def test_a_value_that_only_one_side_of_a_converter_can_have_is_recognized():
     "annotation,invalid",
     [
         (PositiveInt, 0),
+        (Small, -5),
+        (Annotated[float, Field(gt=0), AfterValidator(partial(round, ndigits=2))], 0.0),
+        (Annotated[int | None, Field(ge=1), WrapValidator(lambda value, inner: inner(value))], -1),
         (Annotated[PositiveInt, BeforeValidator(to_cents)], 0),
         (Annotated[int, AfterValidator(to_cents), Field(gt=0)], 0),
         (Annotated[PositiveInt, AfterValidator(partial(not_multiple, 2))], -1),
@@ -161,6 +170,13 @@ def test_a_valid_value_is_accepted(annotation, value):
     cls = holder("dataclass", annotation)
     assert from_python(annotation, value) == from_json(annotation, value) == value
     assert from_python(cls, cls(value)).x == value
+
+
+def test_a_changed_model_keeps_the_sign_of_a_converted_field():
+    cls = holder("model", Small)
+    with pytest.raises(InvalidArgument, match="greater than 0") as raised:
+        from_python(cls, cls(x=1).model_copy(update={"x": -1}))
+    assert raised.value.path == "value.x"
 
 
 class ByField:
