@@ -36,6 +36,8 @@ class CertificateRenewal:
         self._peers = peers
         self._watched = WatchedFiles(tls.current.files.paths)
         self._rejection, self._retry_at = "", 0.0
+        self._lost: dict[str, str] = {}
+        """The names of the peers that have failed a trial of the present files and passed none since, by address."""
         self._skipped_checks = skipped_checks
         self._report_unknown_expiry()
 
@@ -46,7 +48,7 @@ class CertificateRenewal:
             BadTlsFiles, CertificateNotReplaced: the files are rejected or could not be tried. Nothing has changed.
         """
         if self._watched.have_changed():
-            self._retry_at = 0.0
+            self._retry_at, self._lost = 0.0, {}
         if time.monotonic() < self._retry_at:
             raise CertificateNotReplaced(self._rejection)
         new = NodeCredentials(self._tls.current.files)
@@ -70,25 +72,29 @@ class CertificateRenewal:
     async def _why_peers_reject(self, new: NodeCredentials) -> str | None:
         """Name the peers that only the current credentials reach. Peers have their own authorities and clocks.
 
-        A peer that is out of reach anyway has no say, or else a certificate could expire during that peer's outage.
+        A peer that is out of reach anyway keeps its last verdict. Without a verdict it has no say, or else a
+        certificate could expire during that peer's outage.
         """
         peers = sorted(self._peers())
         before, after = await asyncio.gather(_statuses(self._tls.current, peers), _statuses(new, peers))
         # Nodes that all get another authority in one step would wait for each other. They recognize that by this
         # text in each other's status, so the text is part of the protocol.
         waiting = f"authorities {new.authorities}"
-        lost = [
-            status.name
-            for address, status in before.items()
-            if isinstance(status, StatusReply)
-            and not isinstance(after[address], StatusReply)
-            and not any(waiting in problem for problem in status.impairments)
-        ]
+        lost = {}
+        for address, status in before.items():
+            if isinstance(after[address], StatusReply):
+                continue
+            if not isinstance(status, StatusReply):
+                if address in self._lost:
+                    lost[address] = self._lost[address]
+            elif not any(waiting in problem for problem in status.impairments):
+                lost[address] = status.name
+        self._lost = lost
         if not lost:
             return None
         return (
-            f"they would cut this node off from {', '.join(lost)}. The --tls-ca of each node must have the "
-            f"authorities of all nodes' certificates. This node keeps trying (with the {waiting})"
+            f"they would cut this node off from {', '.join(lost.values())}. The --tls-ca of each node must "
+            f"have the authorities of all nodes' certificates. This node keeps trying (with the {waiting})"
         )
 
 

@@ -220,7 +220,10 @@ def impairments(
         and context.tls.expires_at - context.clock.wall() / 1e6 < _LATE_RENEWAL_SECONDS
     ):
         end = datetime.fromtimestamp(context.tls.expires_at, UTC)
-        yield f"its certificate is valid until {end:%Y-%m-%d %H:%M} UTC only: replace its file with a renewed one"
+        yield (
+            f"its certificate is valid until {end:%Y-%m-%d %H:%M} UTC only: replace its file with a renewed one, "
+            "and renew any authority that expires then"
+        )
     if node is None:
         if not_joined:
             yield not_joined

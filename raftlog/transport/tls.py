@@ -3,6 +3,8 @@
 import os
 import re
 import ssl
+import warnings
+from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
@@ -18,6 +20,7 @@ CA_VARIABLE = "RAFTLOG_TLS_CA"
 _MAX_FILE_BYTES = 16 << 20
 """The max size of a PEM file. A system's whole CA bundle is about 250 KB."""
 
+_PEM_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _TOKEN_PATTERN = re.compile(r"[A-Za-z0-9._~+/=-]*")
 """The characters allowed in a bearer token (RFC 6750)."""
 
@@ -155,14 +158,32 @@ class TlsFiles:
     def certificate_ends(self) -> float:
         """Return the certificate's expiry in seconds since the Unix epoch, or infinity if it cannot be parsed.
 
+        A certificate expires with its authorities. Of several paths to a root, the path that lasts longest counts.
+
         Raises:
             BadTlsFiles: a file is missing or invalid.
         """
         from cryptography import x509  # imported late: clients do not need it
 
-        chain = self.certificate_chain()
+        (_, chain), trusted = self._read_server_files()
+        authorities = []
+        for pem in _PEM_CERTIFICATE.findall(chain + trusted)[1:]:
+            # A system's bundle has roots that `cryptography` rejects or warns of.
+            with suppress(ValueError), warnings.catch_warnings(action="ignore"):
+                authority = x509.load_pem_x509_certificate(pem)
+                authorities.append((authority.subject, authority))
+
+        def end_of(certificate: x509.Certificate, path: tuple[x509.Name, ...]) -> float:
+            name = certificate.issuer
+            ends = (
+                end_of(issuer, (*path, name))
+                for subject, issuer in authorities
+                if subject == name and name not in path
+            )
+            return min(certificate.not_valid_after_utc.timestamp(), max(ends, default=inf))
+
         try:
-            return x509.load_pem_x509_certificate(chain).not_valid_after_utc.timestamp()
+            return end_of(x509.load_pem_x509_certificate(chain), ())
         except ValueError:  # `cryptography` is stricter than the TLS libraries
             return inf
 

@@ -168,7 +168,22 @@ async def test_a_running_peer_must_trust_the_new_authority(files, tmp_path, monk
         shutil.copytree(new.ca.parent, files.ca.parent, dirs_exist_ok=True)
         files.ca.write_bytes(of_peer.ca.read_bytes() + new.ca.read_bytes())
         await node.assert_rejects("would cut this node off")
+    await node.assert_rejects("would cut this node off")  # its outage does not overturn its verdict
+    issue(new.ca.parent)
+    for name in ("node.pem", "node.key"):
+        shutil.copy(new.ca.parent / name, files.ca.parent)
     await node.assert_accepts()
+
+
+@pytest.mark.parametrize("lifetimes, days", [([1], 1), ([1, 9], 9), ([90], 30)])
+def test_a_certificate_expires_with_its_longest_path(files, lifetimes, days):
+    folder, key, issuers = files.ca.parent, ec.generate_private_key(ec.SECP256R1()), b""
+    for lifetime in lifetimes:
+        issue(folder, "middle", days=(-1, lifetime), hosts=(), key=key)
+        issuers += (folder / "middle.pem").read_bytes()
+    issue(folder, by="middle")
+    files.cert.write_bytes(files.cert.read_bytes() + issuers)
+    assert round((files.certificate_ends() - datetime.now(UTC).timestamp()) / 86_400) == days
 
 
 def test_an_expiry_that_cannot_be_read_is_reported(files, monkeypatch):
