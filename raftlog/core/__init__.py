@@ -41,6 +41,6 @@ up, and tells that voter to campaign at once.
 - A leader with a full or slow disk steps down (`state/disk_health.py`).
 - Entries carry a *log time* that follows the wall clocks of a quorum (`leadership/log_clock.py`).
 
-The other modules hold plain values: `ids`, `entry`, `message`, `persistent_state`, `settings`, `status`, `versions`
-and `group_list`.
+The other modules hold plain values: `ids`, `entry`, `message`, `persistent_state`, `settings`, `status`, `versions`,
+`group_list`, and that list's records `placement` and `split`.
 """
