@@ -25,8 +25,8 @@ The public API, by task:
   `format_size`, the flag types `Seconds` and `RetentionLimit`. Parse times: `parse_datetime`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
-- Write a protocol front end: `OwnNode` (`raftlog docs topics`), or for HTTP `FrontEndNode`, `FrontEndRoute` and
-  `HttpRefused` (`raftlog docs rqlite`).
+- Write a protocol front end: `OwnNode`, or for HTTP `FrontEndNode`, `FrontEndRoute` and `HttpRefused`
+  (`raftlog docs front-ends`).
 - Add a page to the console: `ConsolePage` (`raftlog docs console`).
 - Add a subcommand to the command line: `Invocation` (`raftlog docs cli`).
 """
