@@ -10,8 +10,10 @@ from msgspec.structs import replace
 from jepsen_like.faults import MemberChange
 from jepsen_like.sim.node import recovery
 from jepsen_like.sim.notation import membership
+from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import MembershipAt
+from tests.jepsen_like.sim.node.hosts.worlds import running
 from tests.jepsen_like.sim.node.plan_builders import plan
 
 pytestmark = pytest.mark.virtual_time
@@ -63,3 +65,23 @@ async def test_membership_is_not_stable_while_a_learner_awaits_promotion() -> No
     world.loop.call_later(10 * world.plan.settings.election_timeout / 1e6, promote)
     with patch.object(recovery, "_transfer_timeout", return_value=0):
         assert await recovery._complete_changes(world, hosts) == hosts[1:]
+
+
+async def test_the_audit_gets_more_time_than_the_probe_calls() -> None:
+    async def probe(*, calls: float, audit: float) -> None:
+        workload = Stub(try_node=lambda *_: asyncio.sleep(calls), audit=lambda _: asyncio.sleep(audit))
+        await recovery._check_calls(world, workload, world.hosts)
+
+    async with running(plan(voters=1)) as world:
+        limit = recovery.RECOVERY_TIMEOUTS * world.plan.settings.election_timeout / 1e6
+        await probe(calls=0, audit=limit + 1)
+        with pytest.raises(Violation, match="calls took more than"):
+            await probe(calls=limit + 1, audit=0)
+
+
+async def test_a_node_that_has_lost_its_log_is_awaited_until_it_has_a_snapshot() -> None:
+    async with running(plan(voters=1)) as world:
+        (host,) = world.hosts
+        assert not recovery._needs_state(host, META_GROUP)
+        with patch.object(type(host.node.core.state), "lost_whole_log", new=True):
+            assert recovery._needs_state(host, META_GROUP)

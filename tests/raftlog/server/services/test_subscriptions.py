@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
+from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.node.applying.event_stream import EventStream
@@ -145,3 +147,16 @@ async def test_a_subscriber_ahead_of_its_node_gets_nothing_earlier() -> None:
             assert not frame.events
             node.events.add_events(index, [Emitted(index, 0, 0, "Added", "", b"\x90")], 10)
         assert [row.index for row in decode_events((await receive_frame(connection)).events)] == [3]
+
+
+@pytest.mark.parametrize("events", [(), ("shop.Sold",)])
+async def test_a_joining_node_redirects_a_subscriber_whose_emitter_it_cannot_know(events) -> None:
+    """The node knows only group 0, and must neither reject the subscriber for good nor send group 0's events."""
+    async with event_service() as (emitter, _node, clients):
+        first = ServedMachine(group=GroupId(0), name="shop", classes=("Shop",), events=events)
+        emitter.directory, emitter.awaited = MachineDirectory((first,)), ()
+        emitter.emitted = emitter.emitted if events else None
+        emitter.catch_up = AsyncMock(return_value=False)
+        frame = await receive_frame(await clients.subscribe(SubscribeFrame(emitter_of=("bank.Paid",))))
+    assert frame.elsewhere
+    assert "does not know that state machine" in frame.refusal

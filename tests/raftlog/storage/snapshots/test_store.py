@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -201,6 +202,18 @@ async def test_reading_a_removed_snapshot_is_an_error() -> None:
     with pytest.raises(DiskError, match="No such file"):
         await anext(reading)
     assert snapshots.damage == ()
+
+
+async def test_a_failed_removal_of_an_ended_group_is_finished_by_the_next_call() -> None:
+    disk = SimDisk(Random(1))
+    snapshots = await open_snapshots(disk)
+    await write_snapshot(snapshots)
+    before = await disk.names()
+    await write_snapshot(snapshots, group=GroupId(1))
+    with patch.object(disk, "remove", side_effect=DiskError("on purpose")), pytest.raises(DiskError):
+        await snapshots.remove_groups(lambda group: group == 1)
+    await snapshots.remove_groups(lambda group: group == 1)
+    assert await disk.names() == before
 
 
 # -- giving up

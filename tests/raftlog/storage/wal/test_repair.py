@@ -378,24 +378,18 @@ def damage(files: Files, random: Random) -> tuple[str, Files]:
             )
 
 
-outcomes: Counter[str] = Counter()
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(25))
-async def test_after_random_damage_the_repaired_log_is_correct_and_the_damage_reported(seed: int) -> None:
-    files, truth = await files_after_random_steps(seed)
-    for number in range(12):
-        what, damaged = damage(files, Random(f"{seed}/{number}"))
-        try:
-            outcomes[await check_damaged_directory(damaged, truth)] += 1
-        except Exception as error:
-            raise AssertionError(f"seed {seed}, {number}, {what}: {error}") from error
-
-
-def test_every_outcome_was_met() -> None:
-    if sum(outcomes.values()) < 300:
-        pytest.skip("counts the outcomes of all seeds: run the whole file")
+async def test_after_random_damage_the_repaired_log_is_correct_and_the_damage_reported() -> None:
+    """All seeds are in one test, because workers would divide the counts of a parametrized test."""
+    outcomes = Counter[str]()
+    for seed in range(25):
+        files, truth = await files_after_random_steps(seed)
+        for number in range(12):
+            what, damaged = damage(files, Random(f"{seed}/{number}"))
+            try:
+                outcomes[await check_damaged_directory(damaged, truth)] += 1
+            except Exception as error:
+                raise AssertionError(f"seed {seed}, {number}, {what}: {error}") from error
     for outcome in ("sound", "impaired", "refused", "harmless"):
         assert outcomes[outcome] >= 3, f"{outcome} was hardly met: {outcomes}"
     assert outcomes["impaired"] > outcomes["refused"], f"little is mended: {outcomes}"
