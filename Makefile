@@ -62,8 +62,8 @@ rehearse: $(STAMP) ## one minute of the deployment guide's cluster under untidy 
 soak: $(STAMP) ## the simulator on both tiers until told to stop (ARGS="--workers 2"); REHEARSE=8h runs the production rehearsal instead
 	@$(RUN) -m jepsen_like $(if $(REHEARSE),rehearse --duration $(REHEARSE),soak) $(ARGS)
 
-accept: $(STAMP) ## the judged points and the campaigns in full length
-	@$(RUN) -m pytest -m accept -o faulthandler_timeout=3600 $(ARGS)
+accept: $(STAMP) ## the judged points and the campaigns in full length (PART=2/8 runs the second of eight parts)
+	@$(RUN) -m pytest -m accept -o faulthandler_timeout=3600 -p tests.tooling.parts $(if $(PART),--part $(PART)) $(ARGS)
 
 check: $(STAMP) ## the gate: format, lint, types of the source, import contracts, generated code, traps
 	@$(RUN) tests/tooling/check.py $(CODE)
