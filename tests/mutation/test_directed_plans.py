@@ -129,12 +129,13 @@ PLANS = {
     "copy_keeps_the_old_key": linked(ChangeTable(at=SECOND, how="no-key"), links=Linking(rate=15.0)),
     "partitions_are_read_in_any_order": linked(links=Linking(partitions=3, rate=25.0, same_schema=True)),
     # The archiver reads from the follower n2, whose disk the recovery phase of this seed leaves stalled.
+    # The span ends when the stall meets a snapshot in progress.
     "hung_disk_blocks_snapshots": replace(
-        plan(seed=34, span=3 * SECOND),
+        plan(seed=34, span=3_400_000),
         settings=SLOW_TIMERS,
         priorities=(1, 0, 0),
-        workload=LIGHT,
-        archive=Archiving(snapshot_every=SECOND),
+        workload=replace(LIGHT, rate=15.0, reads=0.0),
+        archive=Archiving(snapshot_every=SECOND // 10),
     ),
 }
 

@@ -169,3 +169,19 @@ async def test_a_node_that_has_just_started_takes_a_snapshot_once_its_log_is_app
     await host.start()
     assert not host.node.applied(META_GROUP)
     assert (await take_snapshot(host)).done
+
+
+@snapshot_test(seed=11)
+async def test_a_node_whose_disk_hangs_sends_the_caller_to_another_node(world: SimulatedCluster) -> None:
+    host = follower_of(world)
+    await wait_for_equal_states(world)
+    host.disk.hold("sync")
+    await add(world, 1)
+    assert not (await request_snapshot(host)).done
+    await asyncio.sleep(21)
+    try:
+        with pytest.raises(CallRefused, match="use another node") as rejection:
+            await request_snapshot(host)
+    finally:
+        host.disk.release()
+    assert rejection.value.code == Code.UNAVAILABLE

@@ -11,7 +11,7 @@ from jepsen_like.faults import Crash, FailAlone, Kill, Poison
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import MachineName, Plan, Snapshotting
 from jepsen_like.sim.swarm import FIRST_LATER_SEED, draw, seeds_with
-from statemachines.topics.partition import Partition
+from statemachines.topics.producers import Producers
 from tests.jepsen_like.sim.node.plan_builders import SECOND, START, plan, run_recorded
 
 pytestmark = pytest.mark.slow
@@ -58,7 +58,7 @@ def test_a_transaction_that_is_undone_and_stays_is_found(monkeypatch: pytest.Mon
 
 @pytest.mark.accept
 def test_a_batch_that_is_appended_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Partition, "_find_duplicate", lambda self, batch: None)
+    monkeypatch.setattr(Producers, "admit", lambda *_: None)
     # In a run with transactions, their oracle may notice the duplicate first.
     runs = (run(draw(seed, "node")) for seed in islice(seeds_with("topics", FIRST_LATER_SEED), 20))
     found = next(each for each in runs if each.outcome == "failed" and each.oracle != "transactional-log")
