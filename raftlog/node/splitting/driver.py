@@ -83,6 +83,8 @@ class SplitDriver:
         self._timeout = raft.state.settings.election_timeout
         self._progress: dict[GroupId, _Progress] = {}
         self._is_running = False
+        self._names_checked_at = 0
+        """The `changes` of the last list whose names needed no repair."""
 
     # -- for operators, at any node
 
@@ -202,7 +204,11 @@ class SplitDriver:
     # -- on the leader of group 0
 
     def start_if_needed(self) -> None:
-        if self._machines.listed.splits and not self._is_running and self._pending():
+        if (
+            self._machines.listed.splits
+            and not self._is_running
+            and (self._pending() or self._must_repair_names())
+        ):
             self._is_running = True
             self._node.start_background(self._run())
 
@@ -212,15 +218,29 @@ class SplitDriver:
         splits = listed.splits if self._raft.leads else ()
         return [split for split in splits if not split.finished_at or listed.find(split.first_parent)]
 
+    def _must_repair_names(self) -> bool:
+        listed = self._machines.listed
+        if not self._raft.leads or listed.changes == self._names_checked_at:
+            return False
+        if steps.repair_names(listed) != listed:
+            return True
+        self._names_checked_at = listed.changes
+        return False
+
     async def _run(self) -> None:
         is_current = False
         try:
-            while pending := self._pending():
+            while (pending := self._pending()) or self._must_repair_names():
                 pause = self._timeout // 20 if self._machines.listed.is_splitting else self._timeout
                 with suppress(CallError):
                     if not is_current:
                         await self._machines.changeable_list()
                         is_current = True
+                    if self._must_repair_names():
+                        listed = self._machines.listed
+                        await self._commit(
+                            listed, steps.repair_names(listed), "repaired the names of attached groups"
+                        )
                     for split in pending:
                         if split in (listed := self._machines.listed).splits:
                             await self._advance(listed, split, pause)

@@ -84,7 +84,8 @@ def finish(listed: GroupList, split: Split, now: Micros) -> GroupList:
     names = {split.name: former, layout_name(split.name, split.shards): split.name}
 
     def renamed(group: ListedGroup) -> ListedGroup:
-        name = names.get(group.machine_name, group.machine_name)
+        if (name := names.get(group.machine_name)) is None:
+            return group
         return replace(group, name=shard_name(name, group.shard) if group.shards else name)
 
     return replace(
@@ -92,6 +93,15 @@ def finish(listed: GroupList, split: Split, now: Micros) -> GroupList:
         groups=tuple(map(renamed, listed.groups)),
         first_name=former if split.first_parent == META_GROUP else listed.first_name,
     )
+
+
+def repair_names(listed: GroupList) -> GroupList:
+    """Restore the numbers in the names of attached groups, which release 0.4.0 drops at the end of any split."""
+    groups = (
+        replace(group, name=shard_name(group.machine_name, group.shard)) if group.is_attached else group
+        for group in listed.groups
+    )
+    return replace(listed, groups=tuple(groups))
 
 
 def remove_parents(listed: GroupList, split: Split) -> GroupList:

@@ -15,9 +15,11 @@ from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
+from raftlog.node.splitting import steps
 from raftlog.node.splitting.builder import ChildBuilder
 from tests.support.cluster import client_of, cluster_test, leader_of, submit
 from tests.support.placement import (
+    add_attached,
     add_placed,
     begin_split,
     cancel_split,
@@ -210,3 +212,30 @@ async def test_earlier_releases_do_not_take_former_shards_for_removed(world, kee
     assert all(map(earlier.of_group, parents))
     assert [shard.group for shard in earlier.groups_of_class("Visits")] == children
     assert MachineDirectory.decode(directory.encode()) == directory
+
+
+class Home(Machine):
+    @command
+    def touch(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize("drops_numbers", [False, True], ids=["this release", "split by 0.4.0"])
+@cluster_test(machine=Home)
+async def test_a_split_leaves_other_attached_groups_their_names(world, drops_numbers):
+    def finish(listed, *arguments, original=steps.finish):
+        finished = original(listed, *arguments)
+        assert finished.attached_to("home") == listed.attached_to("home")
+        groups = (
+            msgspec.structs.replace(group, name="home") if group.is_attached and drops_numbers else group
+            for group in finished.groups
+        )
+        return msgspec.structs.replace(finished, groups=tuple(groups))
+
+    attached = await add_attached(world, "home", Visits, 2)
+    await add_placed(world, "visits", Visits)
+    with patch.object(steps, "finish", finish):
+        await split_machine(world, "visits", 2)
+    await until(lambda: [group_list(world).name_of(group) for group in attached] == ["home.1", "home.2"])
+    async with client_of(world, "c") as client:
+        assert await client.machine("home.2").call(Visits.add, "ada") == 1
