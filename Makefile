@@ -53,8 +53,9 @@ test-lowest: $(STAMP) ## the demonstration and some tests with the oldest depend
 test-pythons: $(STAMP) ## the demonstration and some tests on each other Python that is claimed (ARGS=3.13)
 	@$(RUN) tests/tooling/pythons.py $(ARGS)
 
-sim: $(STAMP) ## whole clusters under 200 seeds of faults (ARGS="--tier node --seeds 50 --workers 2")
-	@$(RUN) -m jepsen_like sim $(ARGS)
+sim: $(STAMP) ## fixed seeds of faults on bare cores, and of combined features on whole nodes (ARGS="--tier node --workers 2")
+	@$(if $(ARGS),,$(RUN) -m jepsen_like sim)
+	@$(RUN) -m jepsen_like sim --first-seed 1000000000 $(or $(ARGS),--tier node --seeds 10 --no-gates)
 
 rehearse: $(STAMP) ## one minute of the deployment guide's cluster under untidy traffic; needs nginx
 	@$(RUN) -m pytest -m accept -o faulthandler_timeout=1200 tests/jepsen_like/cli/test_rehearse.py

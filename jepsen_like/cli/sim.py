@@ -45,6 +45,7 @@ from jepsen_like.sim.campaign.worker import Finished
 from jepsen_like.sim.campaign.worker_pool import NoWorker
 from jepsen_like.sim.plan import MachineName, Tier
 from jepsen_like.sim.swarm import (
+    FIRST_COMBINED_SEED,
     FIRST_MAINTENANCE_SEED,
     FIRST_PLACEMENT_SEED,
     has_maintenance,
@@ -110,6 +111,9 @@ def sim(
     """
     if machine is not None and tier != "node":
         raise click.UsageError("only whole nodes run a state machine: --machine needs --tier node")
+    if machine is not None or placement or maintenance:
+        reject_reserved_seed(first_seed, allow_reserved)
+        first_seed %= FIRST_COMBINED_SEED  # these options select among the lower seeds
     selected_seeds = (
         range(first_seed, first_seed + seeds)
         if machine is None

@@ -10,9 +10,10 @@ from jepsen_like.cli.sim_options import span_option, workers_option
 from jepsen_like.sim.campaign import build_info
 from jepsen_like.sim.campaign.campaign import Campaign
 from jepsen_like.sim.campaign.ledger import BadLedger, read
-from jepsen_like.sim.plan import Tier
+from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Tier
 from jepsen_like.sim.swarm import (
     FIRST_ARCHIVE_SEED,
+    FIRST_COMBINED_SEED,
     FIRST_GROUPS_SEED,
     FIRST_RESET_SEED,
     SPLIT_SEEDS,
@@ -23,14 +24,17 @@ from jepsen_like.util.exit_codes import Exit
 from raftlog.core.ids import Micros
 
 FIRST_SEED = FIRST_GROUPS_SEED
-"""The first seed of a soak. Plans from here on have many groups, and do not repeat campaigns that start at seed 1."""
+"""The lowest seed of a soak. Plans from here on have many groups, and do not repeat campaigns that start at seed 1."""
+COMBINED_SEEDS = range(FIRST_COMBINED_SEED + 1_000_000, FIRST_RESERVED_SEED)
+"""The combined seeds of a soak, which do not repeat those of `make sim`."""
 SEED_RANGES = (
+    COMBINED_SEEDS,
     range(FIRST_SEED, FIRST_ARCHIVE_SEED),
     range(FIRST_RESET_SEED, SPLIT_SEEDS.start),
     SPLIT_SEEDS,
     SPREAD_SEEDS,
 )
-"""Each round runs all ranges. The second has every feature except splits, but a lighter load."""
+"""Each round runs all ranges. The lower ranges have SQL, heavier loads and more kinds of fault."""
 ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 """The number of seeds per round and range on each tier, chosen so that both tiers take about the same time."""
 
@@ -51,8 +55,9 @@ ROUND: dict[Tier, int] = {"core": 300, "node": 60}
 def soak(workers: int, span: Micros, directory: Path, rounds: int | None, keep_going: bool) -> int:
     """Simulate both tiers in rounds of a few hundred seeds, until Ctrl-C or a failure.
 
-    Each round runs seeds with a heavy load (from 20,000,000), with many features (from 80,000,000), with splits
-    (from 90,000,000) and with spread topics (from 100,000,000).
+    Each round runs seeds that combine features (from 1,001,000,000), and seeds with a heavy load (from 20,000,000),
+    with many operator actions (from 80,000,000), with splits (from 90,000,000) and with spread topics (from
+    100,000,000).
 
     A round continues after the last recorded seeds, even after a restart. Each build and range has
     its own ledgers, and the coverage gates apply to all runs of a ledger. The exit codes are the same as for `sim`.
@@ -60,7 +65,7 @@ def soak(workers: int, span: Micros, directory: Path, rounds: int | None, keep_g
     worst, rounds_done = Exit.CLEAN, 0
     while rounds is None or rounds_done < rounds:
         for seeds, tier in product(SEED_RANGES, ROUND):
-            if seeds in (SPLIT_SEEDS, SPREAD_SEEDS) and tier == "core":
+            if seeds in (COMBINED_SEEDS, SPLIT_SEEDS, SPREAD_SEEDS) and tier == "core":
                 continue
             if build_info.sources_changed():
                 raise click.ClickException("the sources have changed: start the soak again, with new ledgers")

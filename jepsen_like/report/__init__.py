@@ -2,7 +2,7 @@
 
 For simulated runs:
 
-- `summary`: the summary of a campaign, for the terminal or as JSON.
+- `summary`, `feature_pairs`: the summary of a campaign, for the terminal or as JSON.
 - `trace`, `timeline`: the events of one run, as text or as an interactive HTML page.
 - `replay_commands`: the shell commands that replay or shrink a run.
 

@@ -11,6 +11,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
+from jepsen_like.report import feature_pairs
 from jepsen_like.report.replay_commands import replay_line, shrink_line
 from jepsen_like.sim.campaign.campaign import Campaign, CampaignReport
 from jepsen_like.sim.campaign.statistics import SECOND, Tally, by_count
@@ -66,6 +67,8 @@ def print_summary(
     console.print(Text(f"{campaign.tier} tier, seeds from {campaign.first_seed}", style="bold"))
     console.print(_figures(campaign, report, elapsed))
     console.print(_two_columns(_faults(report.tally), _oracles(report.tally)))
+    if campaign.combines_features:
+        console.print(feature_pairs.as_table(report.tally.coverage))
     console.print(_gates(judgement, gates))
     for text in (*_failures(campaign, report), *_verdict(judgement, report.tally)):
         console.print(text, soft_wrap=True)  # a command stays on one line, so that it can be copied
@@ -111,6 +114,7 @@ def as_json(
             "missed": list(judgement.missed),
             "absent": {},
         },
+        "pairs": feature_pairs.as_json(tally.coverage) if campaign.combines_features else [],
         "problems": list(judgement.problems),
         "coverage": dict(sorted(tally.coverage.items())),
         "failures": [

@@ -11,7 +11,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AddGroup, AnyFault, Drift, MoveScenario, SpreadTopics, ends
+from jepsen_like.faults import LAST_RELEASE_LEVEL, AddGroup, AnyFault, Drift, MoveScenario, SpreadTopics, ends
 from jepsen_like.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
@@ -123,6 +123,15 @@ class Placing(msgspec.Struct, frozen=True, kw_only=True):
     """Whether frames to and from a deleted replica arrive again when its node has a new replica of the group."""
 
 
+class Combination(msgspec.Struct, frozen=True, kw_only=True):
+    """The features that a plan combines, which select its workloads (node tier)."""
+
+    features: tuple[str, ...]
+    has_kafka: bool
+    last_level: int
+    """The feature level of the nodes in `Plan.last_release`."""
+
+
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """All inputs of one simulated run: the cluster, its environment, the workload and the faults.
 
@@ -173,6 +182,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     archive: Archiving | None = None
     links: Linking | None = None
     placement: Placing | None = None
+    combination: Combination | msgspec.UnsetType = msgspec.UNSET
+    """Absent from the JSON of other plans, whose hashes are in ledgers."""
     faults: tuple[AnyFault, ...] = ()
     format: int = FORMAT
 
@@ -198,7 +209,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_journals(self) -> bool:
-        """Whether the run has the state machine that can be split. Clients then call no other state machine."""
+        """Whether the run has the state machine that can be split."""
         return "journals" in (
             self.machine,
             *(fault.machine for fault in self.faults if isinstance(fault, AddGroup)),
@@ -206,8 +217,36 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_spread_topics(self) -> bool:
-        """Whether the nodes run the Kafka front end. All clients are then Kafka clients."""
+        """Whether an operator adds record groups."""
         return any(isinstance(fault, SpreadTopics) for fault in self.faults)
+
+    @property
+    def is_combined(self) -> bool:
+        return isinstance(self.combination, Combination)
+
+    @property
+    def has_kafka(self) -> bool:
+        """Whether the nodes run the Kafka front end."""
+        return (
+            self.combination.has_kafka
+            if isinstance(self.combination, Combination)
+            else self.has_spread_topics
+        )
+
+    @property
+    def last_level(self) -> int:
+        """The feature level of the nodes in `last_release`."""
+        return (
+            self.combination.last_level if isinstance(self.combination, Combination) else LAST_RELEASE_LEVEL
+        )
+
+    def has_feature(self, name: str) -> bool:
+        return isinstance(self.combination, Combination) and name in self.combination.features
+
+    def shortest(self, duration: Micros) -> Micros:
+        """Return the true time in which the run's fastest clock may measure `duration`."""
+        ppm = max([0, *(fault.ppm for fault in self.faults if isinstance(fault, Drift))])
+        return duration * 1_000_000 // (1_000_000 + ppm)
 
     def zone_of(self, node: int) -> str:
         """Return the zone of the node with this number, or an empty string for the default."""

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Protocol, cast
 
 from jepsen_like.sim.plan import Plan, Tier
-from jepsen_like.sim.swarm import FIRST_MAINTENANCE_SEED, SPLIT_SEEDS, SPREAD_SEEDS
+from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, FIRST_MAINTENANCE_SEED, SPLIT_SEEDS, SPREAD_SEEDS
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
 from jepsen_like.sim.swarm.optional_features import FIRST_GROUPS_SEED, FIRST_LATER_SEED, FIRST_PLACEMENT_SEED
 from jepsen_like.sim.trace import Watch
@@ -40,7 +40,10 @@ SPLIT_GATES = "jepsen_like.sim.campaign.coverage_gates:SPLIT_GATES"
 """The import path of the coverage gates for seeds with splits."""
 SPREAD_GATES = "jepsen_like.sim.campaign.coverage_gates:SPREAD_GATES"
 """The import path of the coverage gates for seeds with spread topics."""
+COMBINED_GATES = "jepsen_like.sim.campaign.coverage_gates:COMBINED_GATES"
+"""The import path of the coverage gates for seeds that combine features."""
 _GATES_FROM = (
+    (FIRST_COMBINED_SEED, COMBINED_GATES),
     (SPREAD_SEEDS.stop, MAINTENANCE_GATES),
     (SPREAD_SEEDS.start, SPREAD_GATES),
     (SPLIT_SEEDS.start, SPLIT_GATES),

@@ -11,7 +11,7 @@ from jepsen_like.sim.campaign.statistics import Tally
 from jepsen_like.sim.campaign.worker import Finished
 from jepsen_like.sim.campaign.worker_pool import RUN_TIMEOUT, WorkerPool
 from jepsen_like.sim.plan import Plan, Tier
-from jepsen_like.sim.swarm import SPAN, draw
+from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, SPAN, draw
 from jepsen_like.sim.tiers import SIMULATORS
 from jepsen_like.sim.verdict import Run
 from raftlog.core.ids import Micros
@@ -46,6 +46,10 @@ class Campaign:
             simulator_name=self.simulator_name or SIMULATORS[self.tier],
             first_seed=self.first_seed,
         )
+
+    @property
+    def combines_features(self) -> bool:
+        return self.tier == "node" and self.first_seed >= FIRST_COMBINED_SEED
 
     def plans(self, finished_seeds: frozenset[int]) -> Iterator[Plan]:
         """Yield the plan of each seed that is not in `finished_seeds`."""

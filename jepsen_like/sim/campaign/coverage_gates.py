@@ -9,6 +9,7 @@ from typing import get_args
 
 from jepsen_like.faults import ScenarioName, SplitStep, SplitTrouble, SpreadStep, SpreadTrouble, TableChange
 from jepsen_like.sim.plan import Tier
+from jepsen_like.sim.swarm.features import feature_gates
 from raftlog.util.failpoints import ALL
 
 FAULTS: dict[Tier, str] = {
@@ -183,3 +184,5 @@ SPREAD_GATES: Mapping[Tier, tuple[str, ...]] = {
     ),
 }
 """The gates for `SPREAD_SEEDS`."""
+COMBINED_GATES: Mapping[Tier, tuple[str, ...]] = {"core": GATES["core"], "node": tuple(feature_gates())}
+"""The gates for seeds from `FIRST_COMBINED_SEED` on."""

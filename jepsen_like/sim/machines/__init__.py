@@ -3,5 +3,6 @@
 - `kv_v1`, `kv_unversioned_edit`, `kv_v2`: three successive classes of a key-value store.
 - `sql`, `topics`: a SQL database and topics.
 - `journals`: the state machine that is split.
+- `combined`: the classes of plans that combine features.
 - `registry`: the classes, by the name that a plan uses.
 """

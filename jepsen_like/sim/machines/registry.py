@@ -3,12 +3,14 @@
 from collections.abc import Mapping, Sequence
 
 from jepsen_like.faults import MachineName
+from jepsen_like.sim.machines.combined import CombinedJournals, MigratedJournals, NewerRecords
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.kv_unversioned_edit import Mended
 from jepsen_like.sim.machines.kv_v1 import Store
 from jepsen_like.sim.machines.kv_v2 import Migrated
 from jepsen_like.sim.machines.sql import Tables, WiderTables
 from jepsen_like.sim.machines.topics import Records
+from jepsen_like.sim.plan import Plan
 from raftlog.machine.state_machine import StateMachine
 
 CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
@@ -20,3 +22,14 @@ CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
 """The classes of each state machine in upgrade order. The key is also the `spec` of an added group."""
 RECORD_GROUP = "record-group"
 """The `spec` of the record groups of spread topics."""
+_COMBINED_CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
+    **CLASSES,
+    "key-value": (Store, Migrated),
+    "topics": (Records, NewerRecords),
+    "journals": (CombinedJournals, MigratedJournals),
+}
+
+
+def classes_for(plan: Plan) -> Mapping[MachineName, Sequence[type[StateMachine]]]:
+    """Return the classes of a plan. In a combined plan, every state machine has two versions."""
+    return _COMBINED_CLASSES if plan.is_combined else CLASSES

@@ -12,6 +12,7 @@ from statemachines.topics.links.messages import Message, encode_batch
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.records import records
 
+COMPACTED_TOPIC = "compacted"
 _TRANSACTIONAL = 0x10
 
 

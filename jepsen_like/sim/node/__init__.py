@@ -11,6 +11,7 @@
 - `archiving`: real archivers and checks of the archive.
 - `placement`, `placement_convergence`: the checks of moving replicas, during the faults and after them.
 - `kafka_brokers`, `spread`: Kafka front ends, clients and checks for spread topics.
+- `topic_cleanup`: runs the retention and compaction of topics in virtual time.
 - `trace`: the digest, coverage counters and events of a run.
 - `blocking`: runs blocking code without threads.
 """

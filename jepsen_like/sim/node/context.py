@@ -12,9 +12,9 @@ from random import Random
 
 from msgspec.structs import replace
 
-from jepsen_like.faults import LAST_RELEASE_LEVEL, Failpoint, quorums
+from jepsen_like.faults import Failpoint, quorums
 from jepsen_like.faults.disk_fault_budget import DiskFaultBudget
-from jepsen_like.sim.machines.registry import CLASSES, RECORD_GROUP
+from jepsen_like.sim.machines.registry import RECORD_GROUP, classes_for
 from jepsen_like.sim.node.fault_effects import FaultEffects
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.kafka_brokers import CallFaults
@@ -70,7 +70,7 @@ class NodeTierContext:
         self.checker, self.machines = self.first.checker, self.first.machines
         self.groups = {META_GROUP: self.first}
         """Every group that ever existed in the run, by id."""
-        self.classes: dict[str, Sequence[Callable[[], StateMachine]]] = dict(CLASSES.items())
+        self.classes: dict[str, Sequence[Callable[[], StateMachine]]] = dict(classes_for(plan).items())
         """The classes of further groups in upgrade order, by `ListedGroup.spec`."""
         self.classes[RECORD_GROUP] = (RecordGroup,)
         self.listed = NO_GROUPS
@@ -225,7 +225,7 @@ class NodeTierContext:
         """The cluster's initial membership."""
         ids = tuple(map(NodeId, range(1, self.founders + 1)))
         first, early = self.machines.first, self.plan.founded_early
-        level = LAST_RELEASE_LEVEL if self.plan.last_release else LEVEL
+        level = self.plan.last_level if self.plan.last_release else LEVEL
         return Membership(
             voters=ids[: self.plan.voters],
             learners=ids[self.plan.voters :],

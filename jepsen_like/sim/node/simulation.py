@@ -8,6 +8,7 @@ import asyncio
 import gc
 import os
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -23,6 +24,7 @@ from jepsen_like.sim.node.clients.callers import (
     run_client_process,
     run_on_hosts,
 )
+from jepsen_like.sim.node.clients.combined import CombinedWorkload
 from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.clients.workloads import Workloads
 from jepsen_like.sim.node.disks.images import content_of, synced_content
@@ -37,8 +39,10 @@ from jepsen_like.sim.node.restored_cluster import (
 )
 from jepsen_like.sim.node.roles import READER, probe_roles
 from jepsen_like.sim.node.spread.workload import KafkaWorkload
+from jepsen_like.sim.node.topic_cleanup import simulated_cleanup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.swarm.features import pairs_met
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Outcome, Run, Violation
 from raftlog.core.ids import Micros
@@ -113,7 +117,8 @@ class Simulation:
 
     def _run(self) -> Run:
         try:
-            run_loop(self._main(), seed=self.plan.seed, loop=self.loop)
+            with simulated_cleanup() if self.plan.is_combined else nullcontext():
+                run_loop(self._main(), seed=self.plan.seed, loop=self.loop)
             if self.nemesis.archivers is not None:  # readers use real files and threads
                 check_archive(self.world, self.nemesis.archivers.record)
         except SimDeadlock as problem:
@@ -130,6 +135,8 @@ class Simulation:
             return self._result(
                 "invalid", problem=f"{self.world.outcomes['acknowledged']} operations were acknowledged"
             )
+        counts = self.world.trace.counts
+        counts.update(pair.counter for pair in pairs_met(self.plan, counts))
         return self._result("passed")
 
     async def _main(self) -> None:
@@ -288,6 +295,8 @@ class Simulation:
 
 
 def _built_in_workload(plan: Plan) -> ClientWorkload:
+    if plan.is_combined:
+        return CombinedWorkload(plan)
     if plan.has_spread_topics:
         return KafkaWorkload(plan)
     return JournalWriters(plan) if plan.has_journals else Workloads(plan)

@@ -7,10 +7,12 @@ ISSTA 2012).
 - `settings`: timeouts, limits, network, snapshots and workload.
 - `single_faults`, `failpoints`, `random_choices`: individual faults.
 - `sequences`, `scenarios`: series of related faults.
+- `combined`, `features`, `feature_plans`: the seeds that combine features. New features go here.
 - `optional_features`, `archives`, `placement`, `maintenance`, `splits`, `spread`: the features of higher seed ranges.
 """
 
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
+from jepsen_like.sim.swarm.combined import FIRST_COMBINED_SEED
 from jepsen_like.sim.swarm.optional_features import (
     FIRST_GROUPS_SEED,
     FIRST_LATER_SEED,
@@ -29,6 +31,7 @@ from jepsen_like.sim.swarm.single_faults import FAULT_KINDS, LATER_KINDS, base_k
 __all__ = [
     "FAULT_KINDS",
     "FIRST_ARCHIVE_SEED",
+    "FIRST_COMBINED_SEED",
     "FIRST_GROUPS_SEED",
     "FIRST_LATER_SEED",
     "FIRST_MAINTENANCE_SEED",

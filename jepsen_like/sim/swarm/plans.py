@@ -10,7 +10,9 @@ import msgspec
 from jepsen_like.faults import AnyFault
 from jepsen_like.sim.plan import Plan, Tier
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED, with_archive_or_links
+from jepsen_like.sim.swarm.combined import FIRST_COMBINED_SEED, generate_combined_plan
 from jepsen_like.sim.swarm.failpoints import crashes_during_init
+from jepsen_like.sim.swarm.features import choose_features
 from jepsen_like.sim.swarm.maintenance import with_maintenance
 from jepsen_like.sim.swarm.optional_features import (
     FIRST_PLACEMENT_SEED,
@@ -58,6 +60,8 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
         plan = draw(7, "node", span=10_000_000)
         print(plan.voters, plan.faults)
     """
+    if tier == "node" and seed >= FIRST_COMBINED_SEED:
+        return generate_combined_plan(seed, choose_features(seed), span)
     if tier == "node" and seed in SPLIT_SEEDS:
         return generate_split_plan(seed, span)
     if tier == "node" and seed in SPREAD_SEEDS:

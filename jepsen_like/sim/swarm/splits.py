@@ -103,6 +103,11 @@ def generate_split_plan(seed: int, max_span: Micros) -> Plan:
     )
 
 
+def fault_at_split_step(random: Random) -> AtSplitStep:
+    """Generate a fault that waits for a step of a split into two shards."""
+    return _at_step(random, random.choice(_HARSH), (1, 2), is_gentle=False)
+
+
 def _operator_actions(random: Random, origin: str, counts: Sequence[int], voters: int) -> Iterator[AnyFault]:
     if origin != "first":
         shards = counts[0] if counts[0] > 1 else 0

@@ -79,6 +79,11 @@ def generate_spread_plan(seed: int, max_span: Micros) -> Plan:
     )
 
 
+def fault_at_spread_step(random: Random) -> AtSpreadStep:
+    """Generate a fault that waits for a step between the home and a record group."""
+    return _at_step(random, random.choice(_TROUBLES))
+
+
 def _operator_actions(random: Random, voters: int, *, is_first: bool) -> Iterator[AnyFault]:
     name = "topics" if is_first else "events"
     if not is_first:

@@ -12,6 +12,7 @@ from typing import Literal
 from xxhash import xxh64_intdigest
 
 from jepsen_like.sim.machines.journals import EARLY, NAME, Journals
+from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
@@ -90,7 +91,7 @@ class JournalHistory:
         """Replay the serving groups, and compare their states with the outcomes and observations of all calls."""
         journals: dict[str, list[str]] = {}
         for group in serving_groups(world):
-            state = _final_state(group)
+            state = final_state(group)
             if foreign := [key for key in (*state.journals, *state.holders) if not has_key(group, key)]:
                 raise Violation("G16", f"group {group.id} has {foreign}, which belong to other shards")
             journals |= state.journals
@@ -100,6 +101,8 @@ class JournalHistory:
         for write in self.writes.values():
             if write.key != ALL_SHARDS:
                 _check_write(write, journals.get(write.key, []), write.key)
+                if write.due and write.outcome == "acknowledged":
+                    world.trace.count("event/timer-ran")
         self.check_contains("G14", journals, world.loop.micros)
 
 
@@ -111,13 +114,23 @@ def serving_groups(world: World) -> Iterator[SimGroup]:
             yield group
 
 
+def reachable_keys(caller: Caller, keys: Sequence[str]) -> list[str]:
+    """Return the keys that a caller can use. A probe reaches only the groups on its node."""
+    host = caller.probed_host
+    groups = [
+        group for group in serving_groups(caller.world) if host is None or host.id in group.membership.ids
+    ]
+    return [key for key in keys if any(has_key(group, key) for group in groups)]
+
+
 def has_key(group: SimGroup, key: str) -> bool:
     """Return whether a key belongs to a group. The hash follows the manual, and does not share the client's code."""
     listed = group.listed
     return listed is None or xxh64_intdigest(key.encode()) % (listed.shards or 1) == listed.shard
 
 
-def _final_state(group: SimGroup) -> Journals:
+def final_state(group: SimGroup) -> Journals:
+    """Return the state that a group's committed log gives."""
     applier = group.new_applier()
     for entry in group.committed_log():
         applier.apply(entry)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from jepsen_like.sim.machines.combined import HANDLED
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
@@ -13,6 +14,7 @@ from jepsen_like.sim.node.clients.journal_history import (
     JournalHistory,
     Write,
     has_key,
+    reachable_keys,
     serving_groups,
 )
 from jepsen_like.sim.node.clients.journal_subscribers import JournalSubscribers
@@ -47,7 +49,9 @@ class JournalWriters:
     def __init__(self, plan: Plan) -> None:
         self.machine: Callable[[], StateMachine] = CLASSES[plan.machine][0]
         self._workload = plan.workload
-        self._keys = [f"k{number}" for number in range(plan.workload.keys)]
+        self._keys = journal_keys(plan)
+        self._has_timers = plan.has_feature("timers") or not plan.is_combined
+        self._kinds = (*_KINDS, *["timer"] * 4) if plan.has_feature("timers") else _KINDS
         self._history = JournalHistory()
         self._subscribers = JournalSubscribers(self._history, self._keys)
         self._repeatable: list[Write] = []
@@ -102,20 +106,18 @@ class JournalWriters:
                 for kinds in (("append", "once"), ("read", "all"), ("mark", "again")):
                     tasks.create_task(self._call_any(caller, kinds, keys))
 
-    async def _call_any(
-        self, caller: Caller, kinds: Sequence[str] = _KINDS, keys: Sequence[str] = ()
-    ) -> None:
+    async def _call_any(self, caller: Caller, kinds: Sequence[str] = (), keys: Sequence[str] = ()) -> None:
         history, random = self._history, caller.random
         key, now = random.choice(keys or self._keys), caller.world.loop.micros
         with suppress(CallFailed, CallUnknown):
-            match random.choice(kinds):
+            match random.choice(kinds or self._kinds):
                 case "read":
                     await self._read_each(caller, random.sample(self._keys, len(self._keys) // 2))
                 case "all":
                     await self._read_all(caller)
-                case "timer":
+                case "timer" if self._has_timers:
                     delay = random.randrange(_MAX_DELAY)
-                    write = history.new_write(key, due=now + delay)
+                    write = history.new_write(key, due=now + caller.world.plan.shortest(delay))
                     await _record(write, caller.call(Journals.append_later, key, write.value, delay))
                 case "mark":
                     await self._send(caller, history.new_write(ALL_SHARDS))
@@ -167,7 +169,7 @@ class JournalWriters:
 
     async def try_node(self, caller: Caller, calls: int) -> None:
         """Write and read the keys that the caller can reach, and repeat the oldest idempotent write."""
-        keys = self._reachable_keys(caller)
+        keys = reachable_keys(caller, self._keys)
         for key in caller.random.sample(keys, min(len(keys), 1)):
             await self._send(caller, self._history.new_write(key))
         if caller.probed_host is None and self._repeatable:
@@ -176,7 +178,7 @@ class JournalWriters:
 
     async def audit(self, caller: Caller) -> None:
         """Wait for the timers of the reachable keys, and read the events if the node has all groups."""
-        world, keys = caller.world, self._reachable_keys(caller)
+        world, keys = caller.world, reachable_keys(caller, self._keys)
         limit = world.loop.micros + _TIMER_PATIENCE
         while waiting := [write for write in self._history.unseen_timers() if write.key in keys]:
             if world.loop.micros > limit:
@@ -203,12 +205,10 @@ class JournalWriters:
     def check_run(self, world: World) -> None:
         self._history.check_logs(world)
 
-    def _reachable_keys(self, caller: Caller) -> list[str]:
-        host = caller.probed_host
-        groups = [
-            group for group in serving_groups(caller.world) if host is None or host.id in group.membership.ids
-        ]
-        return [key for key in self._keys if any(has_key(group, key) for group in groups)]
+
+def journal_keys(plan: Plan) -> list[str]:
+    prefix = HANDLED if plan.has_feature("handlers") else "k"
+    return [f"{prefix}{number}" for number in range(plan.workload.keys)]
 
 
 def _ends_with_seal(group: SimGroup) -> bool:

@@ -13,6 +13,7 @@ from jepsen_like.sim.disk_image import DiskImage, Snapshot
 from raftlog.core.entry import Entry
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.storage.disk import Disk
 from raftlog.storage.errors import LogDamaged, StorageRefused
@@ -104,6 +105,13 @@ def snapshots_on(platter: DiskContents) -> list[StoredSnapshot]:
         if is_manifest(name) and (stored := _read_snapshot(platter, name))
     ]
     return sorted(intact, key=lambda stored: (stored.snapshot.meta.last.index, stored.manifest.id))
+
+
+def pieces_of(platter: DiskContents, manifest: Manifest) -> list[bytes | SharedFile]:
+    """Return an intact snapshot as `Applier.restore` takes it: the shared files, and then the stream."""
+    parts = [(name.endswith(".shared"), bytes(platter.names[name].cache)) for name in manifest.part_names]
+    files = [SharedFile(content, len(content)) for is_shared, content in parts if is_shared]
+    return [*files, *(content for is_shared, content in parts if not is_shared)]
 
 
 def _read_snapshot(platter: DiskContents, name: str) -> StoredSnapshot | None:

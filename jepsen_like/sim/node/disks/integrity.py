@@ -312,7 +312,7 @@ class DiskIntegrity:
         with group.naming_violations():
             if not self._context.diverged:
                 group.checker.snapshot_stored(self._id, stored.snapshot)
-            new = self._states.record_snapshot(self._name, stored)
+            new = self._states.record_snapshot(self._name, stored, self._platter())
         self._context.trace.count("event/snapshot-taken" if new else "event/snapshot-fetched")
         if group.listed is not None and not new:
             self._context.trace.count("event/group-snapshot-fetched")

@@ -5,8 +5,9 @@ from typing import TypeAlias
 
 import xxhash
 
+from jepsen_like.sim.machines.topics import COMPACTED_TOPIC
 from jepsen_like.sim.node.context import NodeTierContext
-from jepsen_like.sim.node.disks.images import StoredSnapshot
+from jepsen_like.sim.node.disks.images import StoredSnapshot, pieces_of
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.placement.splits import check_stays_sealed
 from jepsen_like.sim.verdict import Violation
@@ -16,6 +17,10 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
+from raftlog.testing.disk_contents import DiskContents
+from statemachines.topics import Topics
+from statemachines.topics.record_group import RecordGroup
+from statemachines.topics.snapshot import common_head, common_parts
 
 EncodedState: TypeAlias = tuple[bytes, bytes]
 _NO_STATE: tuple[Index, str, EncodedState] = 0, "", (b"", b"")
@@ -34,7 +39,7 @@ class SnapshotStates:
         self._ids: set[int] = set()
         self._final_states: dict[GroupId, tuple[Index, str, EncodedState]] = {}
 
-    def record_snapshot(self, name: str, stored: StoredSnapshot) -> bool:
+    def record_snapshot(self, name: str, stored: StoredSnapshot, platter: DiskContents) -> bool:
         """Record a snapshot that became durable on a node, and return whether no node had it before.
 
         Raises:
@@ -42,6 +47,14 @@ class SnapshotStates:
         """
         snapshot = stored.snapshot
         index, state = snapshot.meta.last.index, snapshot.state
+        group = self._context.groups[stored.manifest.group]
+        if self._context.plan.has_feature("compaction") and issubclass(
+            group.machines.class_at(0), Topics | RecordGroup
+        ):
+            applier = group.new_applier()
+            applier.restore(pieces_of(platter, stored.manifest))
+            if _common_topics(applier.machine):
+                state = hash_of(applier)
         known, holder = self._hashes.setdefault(
             (stored.manifest.group, index, snapshot.origin), (state, name)
         )
@@ -112,7 +125,12 @@ class SnapshotStates:
 
 
 def hash_of(applier: Applier) -> int:
-    """Return the hash that a snapshot of this state would have: over the stream, then its shared files."""
+    """Return the hash that a snapshot of this state would have: over the stream, then its shared files.
+
+    For a state with a compacted topic, return the hash of `encoded_state`.
+    """
+    if _common_topics(applier.machine):
+        return xxhash.xxh3_64_intdigest(b"".join(encoded_state(applier)))
     stream, files = xxhash.xxh3_64(), dict[bytes, SharedFile]()
     for piece in applier.write_shared(applier.capture()):
         if isinstance(piece, SharedFile):
@@ -129,4 +147,15 @@ def encoded_state(applier: Applier) -> EncodedState:
     """Return the serialized session table and the serialized state machine."""
     machines: tuple[StateMachine, StateMachine] = applier.sessions, applier.machine
     sessions, machine = (b"".join(part.write(part.capture())) for part in machines)
-    return sessions, machine
+    return sessions, _common_topics(applier.machine) or machine
+
+
+def _common_topics(machine: StateMachine) -> bytes:
+    """Serialize a state that has `COMPACTED_TOPIC` without that topic's closed segments. Otherwise return b"".
+
+    Each replica compacts those segments on its own schedule, so oracle F4 checks their records instead.
+    """
+    if not isinstance(machine, Topics | RecordGroup) or COMPACTED_TOPIC not in machine._topics:
+        return b""
+    view = machine.capture()
+    return common_head(view) + b"".join(piece for _, pieces in common_parts(view) for piece in pieces)

@@ -283,6 +283,8 @@ class GroupObserver:
         elif level == LEVEL and self._context.plan.last_release and not self._at_current_level:
             self._at_current_level = True
             self._context.trace.count("event/last-release-left")
+        if self._context.plan.resets != "none" and state.hurries:
+            self._context.trace.count("event/leader-lost-by-reset")
         if not self._core.has_ready and not self.has_failed:
             self._checker.wrote_everything(self._id)
         # The origin is unknown while a state is being restored.

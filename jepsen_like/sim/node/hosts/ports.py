@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from jepsen_like.faults import LAST_RELEASE_LEVEL, NEXT_RELEASE
+from jepsen_like.faults import NEXT_RELEASE
 from jepsen_like.sim.node.context import NodeTierContext, client_address
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
@@ -28,8 +28,6 @@ PIECE_TIMEOUT = 3.0
 _ACCESS_LIST = Path(__file__).with_name("access.toml")
 _PROTOCOLS = {-1: ProtocolRange(), 0: ProtocolRange(), 1: ProtocolRange(latest=PROTOCOL_VERSION + 1)}
 """The protocol versions of the previous (-1), current (0) and next (1) release."""
-_LEVELS = {-1: LAST_RELEASE_LEVEL, 0: LEVEL, 1: NEXT_RELEASE.level}
-"""The feature levels of the previous (-1), current (0) and next (1) release."""
 
 
 class HostPorts(SimPorts):
@@ -88,7 +86,7 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
         settings=context.plan.settings,
         retention=retention(context.plan.snapshot),
         failpoints=failpoints,
-        level=_LEVELS[host.release],
+        level={-1: context.plan.last_level, 0: LEVEL, 1: NEXT_RELEASE.level}[host.release],
         speaks=_PROTOCOLS[host.release],
         **more,
     )

@@ -108,7 +108,7 @@ class Process:
                 self._accept_replay_soon()
             if self._context.plan.links is not None:
                 node.start_background(run_links(self._context, server))
-            if (context := self._context).plan.has_spread_topics:
+            if (context := self._context).plan.has_kafka:
                 node.start_background(
                     run_broker(context.network, self._host.name, server, context.call_faults)
                 )

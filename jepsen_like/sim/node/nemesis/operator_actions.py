@@ -12,7 +12,7 @@ from pathlib import Path
 
 from jepsen_like.faults import LEADER, AddGroup, MemberChange, NewCluster, RemoveGroup, Skipped, Transfer
 from jepsen_like.faults.membership_changes import changes_for
-from jepsen_like.sim.machines.registry import CLASSES
+from jepsen_like.sim.machines.registry import classes_for
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
@@ -230,7 +230,7 @@ class GroupChanges:
                 if fault.replicas:
                     self._placing[fault.name] += 1
                     stack.callback(self._placing.subtract, [fault.name])
-                classes = CLASSES[fault.machine]
+                classes = classes_for(world.plan)[fault.machine]
                 is_reused = bool(self._named(fault.name))
                 add = partial(node.placer.add, shards=fault.shards, replicas=fault.replicas)
                 group = await (add if fault.replicas else node.machines.add)(

@@ -48,7 +48,7 @@ class CommittedState:
                     applied = {group.listed.shard: machine.receipt().applied}
                     self._applied_at[group.id, self._appliers[group.id].applied.index] = applied
             elif issubclass(group.machines.class_at(0), Topics):
-                for machine in self._replay(group, Topics):
+                for machine in self._replay(group, group.machines.classes[-1]):
                     assert isinstance(machine, Topics), machine
                     self._home, has_changed = machine, True
                     self._note_outboxes()

@@ -78,7 +78,9 @@ class KafkaWorkload:
         Producers.prepare()
         self.machine: Callable[[], StateMachine] = CLASSES[plan.machine][0]
         self.later: Sequence[Callable[[], StateMachine]] = ()
-        self._first_shards = next(fault.shards for fault in plan.faults if isinstance(fault, SpreadTopics))
+        self._first_shards = next(
+            (fault.shards for fault in plan.faults if isinstance(fault, SpreadTopics)), 1
+        )
         self._history = History()
         self._committing = asyncio.Queue[Write]()
         self._is_audited = False
@@ -105,7 +107,7 @@ class KafkaWorkload:
         """Check that a node's Metadata has a leader for every partition."""
         if (host := caller.probed_host) is not None:
             client = KafkaClient(self._world, caller.name, self._world.network, [host.name])
-            async with _in_time("K8", f"{host.name} names no leader for some partition"):
+            async with in_time("K8", f"{host.name} names no leader for some partition"):
                 await client.request("any", "Metadata", 8)
 
     async def audit(self, caller: Caller) -> None:
@@ -116,7 +118,7 @@ class KafkaWorkload:
         hosts = [host.name for host in world.hosts if not host.abandoned]
         client, seen = KafkaClient(world, "audit", world.network, hosts), dict(self._history.seen)
         await _wait_until_settled("K8", self.state.home)
-        async with _in_time("K8", "a transaction in all partitions does not commit"):
+        async with in_time("K8", "a transaction in all partitions does not commit"):
             producer, places = _Producer(client, "audit", timeout_ms=60_000), _places_in(self.state.home())
             while places and not await self._transact(producer, places, "commit"):
                 pass
@@ -126,7 +128,7 @@ class KafkaWorkload:
 
     async def audit_restored(self, client: KafkaClient, home: Callable[[], Topics], moment: Micros) -> None:
         """Check a cluster that was restored to the virtual time `moment`. `home` returns its home's newest state."""
-        async with _in_time("K6", "a restored home applies no command"):
+        async with in_time("K6", "a restored home applies no command"):
             await _Producer(client).init()
         await _wait_until_settled("K6", home)
         await self._audit_contents("K6", client, home(), moment)
@@ -136,12 +138,12 @@ class KafkaWorkload:
     ) -> dict[Location, str]:
         """Read and check all records and offsets of a cluster without open transactions. Return the records."""
         records, offsets = dict[Location, str](), dict[str, int]()
-        async with _in_time(oracle, "a consumer does not reach the ends of the partitions"):
+        async with in_time(oracle, "a consumer does not reach the ends of the partitions"):
             for place in _places_in(home):
                 latest = await client.request(place, "ListOffsets", 5, topics=in_partition(place, time=-1))
                 offset = 0
                 while offset < next(partitions_in(latest))["offset"]:
-                    fetched, offset = await _fetch(client, place, offset)
+                    fetched, offset = await fetch(client, place, offset)
                     records |= fetched
             for group in home.groups():
                 if (committed := await _committed_offset(client, group.name)) is not None:
@@ -261,7 +263,7 @@ class KafkaWorkload:
         while True:
             place = client.random.choice(_places_in(self.state.home()))
             try:
-                records, offsets[place] = await _fetch(client, place, offsets[place])
+                records, offsets[place] = await fetch(client, place, offsets[place])
                 self._history.observe(records)
             except Rejected as rejected:
                 if rejected.code != Code.UNKNOWN_TOPIC_OR_PARTITION:
@@ -354,7 +356,7 @@ async def _wait_until_settled(oracle: str, home: Callable[[], Topics]) -> None:
 
 
 @asynccontextmanager
-async def _in_time(oracle: str, problem: str) -> AsyncIterator[None]:
+async def in_time(oracle: str, problem: str) -> AsyncIterator[None]:
     try:
         async with asyncio.timeout(_SETTLE_SECONDS):
             yield
@@ -379,7 +381,7 @@ async def _committed_offset(client: KafkaClient, group: str) -> int | None:
     return next((part["offset"] for part in partitions_in(response)), None)
 
 
-async def _fetch(client: KafkaClient, place: TopicPartition, offset: int) -> tuple[dict[Location, str], int]:
+async def fetch(client: KafkaClient, place: TopicPartition, offset: int) -> tuple[dict[Location, str], int]:
     """Fetch with `read_committed`, and return the visible records and the next offset."""
     topics = in_partition(place, offset=offset, max_bytes=1 << 20)
     response = await client.request(

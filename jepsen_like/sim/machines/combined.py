@@ -1,0 +1,75 @@
+"""The classes of combined plans. One state machine has timers, a handler and a history, and is split and migrated."""
+
+import asyncio
+
+from jepsen_like.sim.machines.journals import Journals
+from jepsen_like.sim.machines.topics import Records
+from raftlog import Context, Delivery, Event, command, handler, query
+from raftlog.machine.division import Owns
+from statemachines.kv import KeyValue
+
+HANDLED = "handled-"
+"""The prefix of the journals whose values go to the handler."""
+
+
+class ReceiptDue(Event):
+    key: str
+    value: str
+
+
+class CombinedJournals(Journals, KeyValue, emits=[ReceiptDue]):
+    """Journals, a key-value store, and a receipt for each event that the handler has got."""
+
+    name = "Journals"
+    version = KeyValue.version
+    receipts: dict[str, list[tuple[str, str]]]
+
+    def __init__(self) -> None:
+        KeyValue.__init__(self)
+        Journals.__init__(self)
+        self.receipts = {}
+
+    @command(shard_by="key")
+    def add_receipt(self, key: str, value: str, delivery: str) -> None:
+        self.receipts.setdefault(key, []).append((value, delivery))
+
+    @query(shard_by="key")
+    def count_unhandled(self, key: str) -> int:
+        return len(self.journals.get(key, ())) - len(self.receipts.get(key, ()))
+
+    def session_ended(self, session: int, context: Context) -> None:
+        KeyValue.session_ended(self, session, context)
+        Journals.session_ended(self, session, context)
+
+    def keep_keys(self, owns: Owns) -> None:
+        KeyValue.keep_keys(self, owns)
+        Journals.keep_keys(self, owns)
+        self.receipts = {key: receipts for key, receipts in self.receipts.items() if owns(key)}
+
+    def _append(self, context: Context, key: str, value: str) -> int:
+        if key.startswith(HANDLED):
+            context.emit(ReceiptDue(key, value), key=key)
+        return super()._append(context, key, value)
+
+
+@handler(CombinedJournals)
+async def send_receipt(due: ReceiptDue, delivery: Delivery) -> None:
+    await delivery.call(CombinedJournals.add_receipt, due.key, due.value, delivery.key)
+    await asyncio.sleep(0.05)  # a fault in this pause repeats the event
+
+
+class MigratedJournals(CombinedJournals, predecessor=CombinedJournals):
+    """The next version, which takes over the whole state."""
+
+    name = "Journals"
+    version = CombinedJournals.version + 1
+
+    def migrate(self, old: CombinedJournals) -> None:
+        self.restore(old.write(old.capture()), old.version)
+
+
+class NewerRecords(Records):
+    """The next version of the topics, which needs no migration."""
+
+    name = "Topics"
+    version = Records.version + 1

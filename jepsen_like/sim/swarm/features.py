@@ -1,0 +1,115 @@
+"""The features that combined plans choose from. To add a feature, add a row to `FEATURES`."""
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import combinations
+from random import Random
+
+from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.swarm import feature_plans
+
+_CLIENTS = "jepsen_like.sim.node.clients"
+_KAFKA = "jepsen_like.sim.node.spread"
+
+
+@dataclass(frozen=True, slots=True)
+class Feature:
+    """A feature of the product, with what the simulator needs to exercise it."""
+
+    name: str
+    evidence: str
+    """The coverage counter which proves that the feature took effect in a run."""
+    generate: Callable[[Plan, Random], Plan] = lambda plan, _: plan
+    """Returns the plan with the feature's settings and faults."""
+    workload: str = ""
+    """The feature's own `FeatureWorkload` as `module:name`. The journals' clients run in every plan."""
+    gates: tuple[str, ...] = ()
+    """Further counters that a campaign must reach."""
+    needs_kafka: bool = False
+    excludes: Mapping[str, str] = field(default_factory=dict)
+    """The features with which the product cannot combine this feature, each with the reason."""
+
+
+FEATURES = (
+    Feature("handlers", "event/event-handled", workload=f"{_CLIENTS}.receipts:Receipts"),
+    Feature("timers", "event/timer-ran", gates=("event/timer-inherited",)),
+    Feature("history", "event/past-version-read", workload=f"{_CLIENTS}.past_versions:PastVersions"),
+    Feature(
+        "splits",
+        "event/split-completed",
+        feature_plans.split,
+        gates=("event/split-of-first", "event/split-of-placed", "event/retry-in-child"),
+    ),
+    Feature(
+        "spreading",
+        "event/classic-commit",
+        feature_plans.spread,
+        workload=f"{_KAFKA}.workload:KafkaWorkload",
+        gates=("event/kip-890-commit", "event/topic-recreated"),
+        needs_kafka=True,
+    ),
+    Feature("retention", "event/records-expired", workload=f"{_KAFKA}.cleanup:Retention", needs_kafka=True),
+    Feature(
+        "compaction", "event/records-compacted", workload=f"{_KAFKA}.cleanup:Compaction", needs_kafka=True
+    ),
+    Feature(
+        "archives", "effect/moment-restored", feature_plans.archive, gates=("effect/backup-from-archive",)
+    ),
+    Feature("classes", "event/class-migrated", feature_plans.change_class),
+    Feature("members", "event/members-changed", feature_plans.change_members, gates=("event/joined",)),
+    Feature("upgrades", "event/last-release-left", feature_plans.upgrade),
+    Feature("resets", "event/leader-lost-by-reset", feature_plans.reset_connections),
+    Feature("clocks", "fault/wall-jump", feature_plans.disturb_clocks, gates=("fault/drift",)),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Pair:
+    """Two features, which *meet* in a run that passes and has the evidence of both."""
+
+    first: Feature
+    second: Feature
+
+    @property
+    def counter(self) -> str:
+        """The coverage counter of the runs in which the features have met."""
+        return f"pair/{self.first.name}+{self.second.name}"
+
+    @property
+    def exclusion(self) -> str:
+        """Why no plan has both features, or an empty string."""
+        return self.first.excludes.get(self.second.name) or self.second.excludes.get(self.first.name, "")
+
+
+def all_pairs() -> list[Pair]:
+    return [Pair(*both) for both in combinations(FEATURES, 2)]
+
+
+def choose_features(seed: int) -> list[Feature]:
+    """Choose each feature for half of the seeds, independently, so that a new feature changes no other choice."""
+    rolls = {feature.name: Random(f"{seed}/has {feature.name}").random() for feature in FEATURES}
+    chosen = [feature for feature in FEATURES if rolls[feature.name] < 0.5]
+    return [
+        feature
+        for feature in chosen
+        if not any(
+            Pair(feature, rival).exclusion and rolls[rival.name] < rolls[feature.name] for rival in chosen
+        )
+    ]
+
+
+def features_of(plan: Plan) -> list[Feature]:
+    return [feature for feature in FEATURES if plan.has_feature(feature.name)]
+
+
+def pairs_met(plan: Plan, coverage: Mapping[str, int]) -> list[Pair]:
+    """Return the pairs of a plan's features that both took effect in its run."""
+    effective = [feature for feature in features_of(plan) if coverage.get(feature.evidence)]
+    return [Pair(*both) for both in combinations(effective, 2)]
+
+
+def feature_gates() -> Iterator[str]:
+    """Yield the gates of all features, and a gate for each pair that is not excluded."""
+    for feature in FEATURES:
+        yield from (feature.evidence, *feature.gates)
+    yield from (pair.counter for pair in all_pairs() if not pair.exclusion)

@@ -1,0 +1,105 @@
+"""The seeds that combine features: their plans, the report of pairs, and bugs that the features' oracles must find."""
+
+from collections import Counter
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+from rich.console import Console
+
+from jepsen_like.report import feature_pairs
+from jepsen_like.sim.node import run
+from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan, decode, encode
+from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, draw, features
+from jepsen_like.sim.swarm.combined import generate_combined_plan
+from jepsen_like.sim.swarm.features import FEATURES, choose_features, feature_gates, features_of, pairs_met
+from raftlog.machine.outbox import Outbox
+from statemachines.kv.history import History
+from statemachines.topics.compaction import Compactor
+from statemachines.topics.partition import Partition
+
+
+def plan_with(*names: str) -> Plan:
+    return generate_combined_plan(FIRST_COMBINED_SEED, [each for each in FEATURES if each.name in names])
+
+
+def chosen_names(seeds: int) -> list[list[str]]:
+    return [[each.name for each in choose_features(FIRST_COMBINED_SEED + number)] for number in range(seeds)]
+
+
+def test_each_pair_is_in_about_a_quarter_of_the_plans() -> None:
+    counts = Counter(pair for names in chosen_names(200) for pair in combinations(names, 2))
+    assert len(counts) == len(features.all_pairs())
+    assert 25 <= min(counts.values()) <= max(counts.values()) <= 75
+
+
+@pytest.mark.parametrize("first", [FIRST_COMBINED_SEED, FIRST_RESERVED_SEED])
+@pytest.mark.parametrize("span", [1_000_000, 30_000_000])
+def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
+    for seed in range(first, first + 10):
+        plan = draw(seed, "node", span=span)
+        assert decode(encode(plan)) == plan
+        assert features_of(plan) == choose_features(seed)
+
+
+def test_lower_seeds_keep_their_encoding() -> None:
+    assert b"combination" not in encode(draw(FIRST_COMBINED_SEED - 1, "node"))
+
+
+def test_only_features_that_took_effect_have_met() -> None:
+    coverage = {"event/event-handled": 3, "event/split-completed": 1}
+    met = pairs_met(plan_with("handlers", "timers", "splits"), coverage)
+    assert [pair.counter for pair in met] == ["pair/handlers+splits"]
+
+
+def test_an_excluded_pair_is_reported_and_neither_generated_nor_required(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    handlers, timers, history = FEATURES[:3]
+    monkeypatch.setattr(
+        features, "FEATURES", (handlers, replace(timers, excludes={"handlers": "why"}), history)
+    )
+    assert {pair for names in chosen_names(50) for pair in combinations(names, 2)} == {
+        ("handlers", "history"),
+        ("timers", "history"),
+    }
+    assert [gate for gate in feature_gates() if "+" in gate] == [
+        "pair/handlers+history",
+        "pair/timers+history",
+    ]
+    coverage = {"pair/timers+history": 7}
+    assert [(row["state"], row["runs"], row["reason"]) for row in feature_pairs.as_json(coverage)] == [
+        ("excluded", 0, "why"),
+        ("missed", 0, ""),
+        ("met", 7, ""),
+    ]
+    console = Console(record=True)
+    console.print(feature_pairs.as_table(coverage))
+    assert " ".join(console.export_text().split()).endswith(
+        "timers - history 0 7 excluded: handlers and timers: why"
+    )
+
+
+@pytest.mark.slow
+def test_a_combined_run_can_be_repeated() -> None:
+    plan = plan_with("handlers", "history", "retention", "compaction")
+    result = run(plan)
+    assert result.outcome == "passed", result.problem
+    assert sum(name.startswith("pair/") for name in result.coverage) == 6
+    assert run(plan) == result
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "feature, oracle, owner, method, broken",
+    [
+        ("handlers", "F1", Outbox, "add_events", lambda *_: None),
+        ("history", "F2", History, "add", lambda *_: False),
+        ("retention", "F3", Partition, "count_expired", lambda self, *_: len(self._segments)),
+        ("compaction", "F4", Compactor, "_keeps", lambda *_: False),
+    ],
+)
+def test_a_workload_finds_a_bug_in_its_feature(monkeypatch, feature, oracle, owner, method, broken) -> None:
+    monkeypatch.setattr(owner, method, broken)
+    result = run(plan_with(feature))
+    assert result.oracle == oracle, result.problem
