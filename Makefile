@@ -12,7 +12,7 @@ CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-slow test-lowest test-pythons sim rehearse soak accept check fix bench docs site clean
+.PHONY: help venv run test test-slow test-times test-lowest test-pythons sim rehearse soak accept check fix bench docs site clean
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -38,14 +38,19 @@ DEMO_STAMP := $(if $(filter-out run help clean,$(MAKECMDGOALS)),$(STAMP),$(RUNTI
 run: $(DEMO_STAMP) ## three nodes, real input, a killed leader, nothing lost (ARGS=--keep leaves them up)
 	@$(RUN) -m raftlog demo $(ARGS)
 
-# One worker more than there are processors: tests of real nodes wait for elections now and then. macOS has no nproc.
-PYTEST := $(RUN) -m pytest -n $(shell expr $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1) --maxprocesses 8 --dist worksteal
+# macOS has no nproc.
+PROCESSORS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+PYTEST := $(RUN) -m pytest -p tests.tooling.suites --maxprocesses 8 --dist worksteal
 
 test: $(STAMP) ## the quick tests (ARGS="tests/raftlog/core -k vote" runs what it names, slow ones too)
-	@$(PYTEST) $(or $(ARGS),-m "not medium and not slow and not accept")
+	@$(PYTEST) -n $(PROCESSORS) $(or $(ARGS),--suite quick)
 
+# One worker more than there are processors: tests of real nodes wait for elections now and then.
 test-slow: $(STAMP) ## the tests that `make test` leaves out because they take long
-	@$(PYTEST) -m "(medium or slow) and not accept" --file-times="$(or $(FILE_TIMES),/dev/null)" $(ARGS)
+	@$(PYTEST) -n $$(($(PROCESSORS) + 1)) --suite slow --file-times="$(or $(FILE_TIMES),/dev/null)" $(ARGS)
+
+test-times: $(STAMP) ## measure the tests, and choose those that `make test` runs
+	@$(PYTEST) -n $(PROCESSORS) --suite measure
 
 test-lowest: $(STAMP) ## the demonstration and some tests with the oldest dependencies that pyproject.toml allows
 	@$(RUN) tests/tooling/lowest.py
