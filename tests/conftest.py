@@ -6,7 +6,9 @@ import inspect
 import os
 import signal
 import sys
+import time
 from collections import Counter
+from contextlib import nullcontext
 from importlib import import_module
 from itertools import chain
 from pathlib import Path
@@ -19,6 +21,7 @@ from raftlog.checks.diagnosis import shrinker
 from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.loop import run as run_in_virtual_time
+from tests.support import preloaded
 
 # Each attempt to shrink a failure is a fork, which takes a second in a large process on a busy machine.
 shrinker._SECONDS = 60.0
@@ -73,6 +76,35 @@ def pytest_collection():
         return (yield)
     finally:
         gc.enable()
+
+
+_COLLECTION_SECONDS = 20
+"""The processor seconds between full garbage collections."""
+_collected_at = 0.0
+_NODES = preloaded.Preloaded()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item):
+    _collect_garbage()
+    with _NODES.forking() if preloaded.IS_SUPPORTED and item.get_closest_marker("real") else nullcontext():
+        return (yield)
+
+
+def _collect_garbage() -> None:
+    """Scan the whole heap only between tests. That takes half a second, in which a test's servers would stand still."""
+    global _collected_at  # noqa: PLW0603
+    if time.process_time() > _collected_at + _COLLECTION_SECONDS:
+        gc.unfreeze()
+        gc.collect()
+        _collected_at = time.process_time()
+    gc.collect(1)
+    gc.freeze()  # again for each test, because a simulation ends by unfreezing
+
+
+def pytest_sessionfinish() -> None:
+    _NODES.close()
+    gc.unfreeze()  # pytest's last collection reports the files that were left open
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
