@@ -13,8 +13,6 @@ from tests.docs.pages import blocks
 from tests.support.processes import TIMEOUT, raftlog
 
 NODES = "10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001"
-QUICK = "--election-timeout 300 --heartbeat 30"
-"""A removed node stops only after ten election timeouts."""
 
 
 def wait_for_voters(address: str, names: str) -> None:
@@ -39,7 +37,7 @@ def test_nodes_are_added_replaced_and_removed(tmp_path: Path) -> None:
 
         def serve(command: str, directory: str):
             command = command.strip().replace("/var/lib/raftlog/node", directory)
-            return stack.enter_context(hosts.running(f"{command} {QUICK}"))
+            return stack.enter_context(hosts.running(command))
 
         founder = f"raftlog serve --data-dir /var/lib/raftlog/node --initial-cluster {NODES} --listen"
         *_, n3 = [serve(f"{founder} {address}", f"n{n}") for n, address in enumerate(NODES.split(","), 1)]

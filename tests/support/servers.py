@@ -21,12 +21,13 @@ from tests.support.polling import until
 
 CLUSTER = ClusterId(7)
 HERE = Address("127.0.0.1", 0)
-QUICK = Settings(election_timeout=100_000, heartbeat=20_000)
+STEADY = Settings(election_timeout=3_000_000, heartbeat=30_000)
+"""Settings with which a stall of the test's process deposes no leader. A new cluster elects a leader at once."""
 
 
 def options(directory: Path, machine: type[StateMachine] = Counter, **more: object) -> ServeOptions:
     return ServeOptions(
-        **{"data_dir": directory, "listen": HERE, "machine": machine, "settings": QUICK, **more}
+        **{"data_dir": directory, "listen": HERE, "machine": machine, "settings": STEADY, **more}
     )
 
 

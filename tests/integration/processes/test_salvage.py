@@ -16,8 +16,6 @@ from tests.integration.processes.store import open_store
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-QUICK = ("--election-timeout", "300", "--heartbeat", "30")
-
 
 def test_the_survivor_with_the_longest_log_has_all_acknowledged_writes(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -52,7 +50,7 @@ def test_the_survivor_with_the_longest_log_has_all_acknowledged_writes(
     assert run(["restore", str(file), "--dir", str(tmp_path / "new"), "--nodes", "3"]) == 0
 
     async def new() -> None:
-        async with LocalCluster(tmp_path / "new", flags=QUICK) as restored:
+        async with LocalCluster(tmp_path / "new") as restored:
             await restored.until_serving()
             async with open_store(restored.addresses) as store, Operator() as operator:
                 for key, value in promised.items():

@@ -10,7 +10,6 @@ from tests.support.processes import initialise_cluster, raftlog, running_node
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-QUICK = ("--election-timeout", "300", "--heartbeat", "30")
 SHOP = """
 from raftlog import Machine, command
 
@@ -33,8 +32,8 @@ def test_node_joins_once_it_has_the_module_of_every_machine(tmp_path: Path) -> N
     lacks.mkdir()
     (has / "shop.py").write_text(SHOP)
     with (
-        running_node(tmp_path / "n1", *QUICK, environ={"PYTHONPATH": str(has)}) as founder,
-        running_node(tmp_path / "n2", *QUICK, environ={"PYTHONPATH": str(lacks)}) as second,
+        running_node(tmp_path / "n1", environ={"PYTHONPATH": str(has)}) as founder,
+        running_node(tmp_path / "n2", environ={"PYTHONPATH": str(lacks)}) as second,
     ):
         initialise_cluster(founder)
         first, added = (str(each.event("listening")["address"]) for each in (founder, second))
@@ -49,8 +48,8 @@ def test_node_joins_once_it_has_the_module_of_every_machine(tmp_path: Path) -> N
 
 def test_commands_cover_all_machines_or_the_named_one(tmp_path: Path) -> None:
     with (
-        running_node(tmp_path / "n1", *QUICK) as founder,
-        running_node(tmp_path / "n2", *QUICK) as second,
+        running_node(tmp_path / "n1") as founder,
+        running_node(tmp_path / "n2") as second,
     ):
         first = str(founder.event("listening")["address"])
         document("init", first)

@@ -12,7 +12,6 @@ from raftlog.admin import Joining, Operator, Refused, StatusReply
 from raftlog.admin.bootstrap import CannotInitialise, InitialCluster, NotReady, plan_initial_cluster
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.membership import Member, Membership
-from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.server.internal_errors import STRICT_VARIABLE
@@ -25,8 +24,7 @@ HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
 
 def options(root: Path, host: str, port: int, initial: InitialCluster) -> ServeOptions:
-    slow = Settings(election_timeout=500_000, heartbeat=50_000)  # three nodes of one process
-    return node_options(root / host, name=host, listen=Address(host, port), initial=initial, settings=slow)
+    return node_options(root / host, name=host, listen=Address(host, port), initial=initial)
 
 
 @pytest.mark.medium

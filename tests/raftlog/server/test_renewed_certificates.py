@@ -14,7 +14,6 @@ from raftlog.admin.bootstrap import initialise
 from raftlog.admin.certificates import Authority
 from raftlog.client import Client
 from raftlog.core.ids import ClusterId
-from raftlog.core.settings import Settings
 from raftlog.server import Server
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.tls import TlsFiles
@@ -22,8 +21,6 @@ from statemachines.counter import Counter
 from tests.support.servers import HERE, options
 
 pytestmark = pytest.mark.real
-
-SLOW = Settings(election_timeout=300_000, heartbeat=30_000)
 
 
 def make_certificates(directory, *, days=30):
@@ -50,7 +47,7 @@ class LoggedServer:
     def __init__(self, directory, tls, **more):
         self.lines = []
         self.changed = asyncio.Event()
-        self.server = Server(options(directory, tls=tls, settings=SLOW, **more), on_event=self.record_event)
+        self.server = Server(options(directory, tls=tls, **more), on_event=self.record_event)
 
     def record_event(self, text, _):
         self.lines.append(text)

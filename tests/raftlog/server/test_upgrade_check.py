@@ -220,7 +220,6 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
 
 async def start_all(stack: AsyncExitStack, directory: Path, ports: list[int], **more: Any) -> list[Server]:
     """Start a node on each port, and form a cluster of the nodes if they are new."""
-    more |= {"settings": Settings(election_timeout=300_000, heartbeat=50_000)}
     servers = [
         await stack.enter_async_context(
             Server(options(directory / str(port), listen=Address("127.0.0.1", port), **more))

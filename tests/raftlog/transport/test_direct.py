@@ -15,7 +15,6 @@ from raftlog.admin.certificates import Authority
 from raftlog.admin.status import node_values
 from raftlog.client import Client
 from raftlog.core.ids import Boot, NodeId
-from raftlog.core.settings import Settings
 from raftlog.machine.calls import CallFailed
 from raftlog.server import Address, CannotServe, Server
 from raftlog.transport import direct
@@ -242,12 +241,9 @@ async def test_a_port_in_use_is_reported(tmp_path):
 
 @pytest.mark.medium
 async def test_a_cluster_uses_the_direct_ports_that_it_reaches_and_survives_their_loss(tmp_path):
-    settings = Settings(election_timeout=500_000, heartbeat=50_000)
     async with AsyncExitStack() as stack:
         n1, n2, n3 = servers = [
-            await stack.enter_async_context(
-                Server(options(tmp_path / name, direct_port=port, settings=settings))
-            )
+            await stack.enter_async_context(Server(options(tmp_path / name, direct_port=port)))
             for name, port in (("n1", 0), ("n2", 0), ("n3", None))
         ]
         await n2._port.direct.close()  # still offered, as if a firewall blocked it

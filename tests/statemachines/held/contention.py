@@ -119,10 +119,11 @@ class Contest:
         rows = [line.split() for table in tables if table.exists() for line in table.read_text().splitlines()]
         sockets = {f"socket:[{row[9]}]" for row in rows if row[1].endswith(f":{port:04X}")}
         for process in self.contenders:
-            for link in Path(f"/proc/{process.pid}/fd").glob("*") if process.returncode is None else ():
-                with suppress(OSError):
-                    if os.readlink(link) in sockets:
-                        return process.pid
+            with suppress(OSError):  # the process has just ended
+                for link in Path(f"/proc/{process.pid}/fd").iterdir() if process.returncode is None else ():
+                    with suppress(OSError):
+                        if os.readlink(link) in sockets:
+                            return process.pid
         return 0
 
     def end(self) -> None:

@@ -11,10 +11,10 @@ from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.machines import attach_groups
 from raftlog.admin.members import Members
 from raftlog.client.cluster_file import reserve_ports
-from raftlog.core.settings import Settings
 from raftlog.server import Address, ServeOptions, Server
 from statemachines.topics import Topics
 from tests.support.polling import until
+from tests.support.servers import STEADY
 
 RECORD_GROUP = "statemachines.topics.record_group:RecordGroup"
 
@@ -46,8 +46,7 @@ def brokers(directory, count=1, record_groups=0, **options):
                     front_end=Address("127.0.0.1", front),
                     machine=Topics,
                     initial=initial,
-                    # All nodes share a thread with others on the machine: three wait longer for each other.
-                    settings=Settings(election_timeout=300_000 * count, heartbeat=50_000),
+                    settings=STEADY,
                     drain_seconds=0.5,
                     **options,
                 )

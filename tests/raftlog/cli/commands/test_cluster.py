@@ -20,8 +20,6 @@ from tests.support.processes import TIMEOUT
 
 pytestmark = pytest.mark.real
 
-QUICK = ("--election-timeout", "300", "--heartbeat", "30")
-
 
 def alive(pid: int) -> bool:
     try:
@@ -42,10 +40,10 @@ def test_a_machine_class_instead_of_its_name_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.medium
 async def test_a_directory_starts_the_same_cluster_again(tmp_path: Path) -> None:
-    async with LocalCluster(tmp_path / "c", nodes=1, flags=QUICK) as cluster:
+    async with LocalCluster(tmp_path / "c", nodes=1) as cluster:
         await cluster.until_serving()
         (before,) = await cluster.statuses()
-    async with LocalCluster(tmp_path / "c", flags=QUICK) as cluster:
+    async with LocalCluster(tmp_path / "c") as cluster:
         await cluster.until_serving()
         (after,) = await cluster.statuses()
     assert (before.node_id, before.cluster_id, before.client_address) == (
@@ -86,10 +84,10 @@ async def test_a_failed_start_quotes_the_error_of_the_node(tmp_path: Path) -> No
 
 @pytest.mark.slow
 async def test_a_cluster_that_runs_already_is_not_started_again(tmp_path: Path) -> None:
-    async with LocalCluster(tmp_path / "c", nodes=1, flags=QUICK) as cluster:
+    async with LocalCluster(tmp_path / "c", nodes=1) as cluster:
         for supervised in (False, True):
             with pytest.raises(ClusterFailed, match=r"n1 ended: .* is in use by process"):
-                async with LocalCluster(tmp_path / "c", flags=QUICK, supervised=supervised):
+                async with LocalCluster(tmp_path / "c", supervised=supervised):
                     pass
         await cluster.until_serving()
 
@@ -98,7 +96,7 @@ async def test_a_cluster_that_runs_already_is_not_started_again(tmp_path: Path) 
 async def test_only_nodes_that_end_by_themselves_are_restarted(tmp_path: Path) -> None:
     messages: list[str] = []
     async with LocalCluster(
-        str(tmp_path / "c"), nodes=1, flags=QUICK, http_port=0, supervised=True, on_event=messages.append
+        str(tmp_path / "c"), nodes=1, http_port=0, supervised=True, on_event=messages.append
     ) as cluster:
         await cluster.until_serving()
         (first,), (console,) = cluster.pids, cluster.urls
@@ -184,7 +182,7 @@ def test_the_cluster_file_is_read_back(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_an_existing_cluster_is_resized(tmp_path: Path) -> None:
     for nodes, names in ((1, {"n1"}), (2, {"n1", "n2"}), (1, {"n1"})):
-        async with LocalCluster(tmp_path / "c", nodes=nodes, flags=QUICK) as cluster:
+        async with LocalCluster(tmp_path / "c", nodes=nodes) as cluster:
             await cluster.until_serving()
             assert {cluster.names[node] for node in cluster.members} == names
         found = ClusterFile.read(tmp_path / "c")

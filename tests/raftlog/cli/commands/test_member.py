@@ -16,8 +16,6 @@ from tests.support.processes import raftlog, running_node, serving_node
 
 pytestmark = pytest.mark.real
 
-QUICK = ("--election-timeout", "300", "--heartbeat", "30")
-
 
 def member(*arguments: str, node: str) -> dict[str, dict[str, Any]]:
     """Run `raftlog member`, and the members it shows, by name."""
@@ -29,7 +27,7 @@ def member(*arguments: str, node: str) -> dict[str, dict[str, Any]]:
 @pytest.fixture
 def founder(tmp_path: Path) -> Iterator[str]:
     """A cluster of one."""
-    with serving_node(tmp_path / "n1", *QUICK) as address:
+    with serving_node(tmp_path / "n1") as address:
         assert raftlog("init", address).code == Exit.OK
         yield address
 
@@ -37,7 +35,7 @@ def founder(tmp_path: Path) -> Iterator[str]:
 @pytest.mark.slow
 def test_the_command_that_joins_a_node_also_restarts_it(founder: str, tmp_path: Path) -> None:
     (port,) = reserve_ports(1)
-    flags = (*QUICK, "--join", founder, "--listen", f"127.0.0.1:{port}")
+    flags = ("--join", founder, "--listen", f"127.0.0.1:{port}")
     with running_node(tmp_path / "n2", *flags) as node:
         node.event("is a member now")
         assert set(member("list", node=founder)) == {"n1", "n2"}
@@ -53,8 +51,8 @@ def test_nodes_are_added_promoted_made_leader_demoted_replaced_and_removed(
     founder: str, tmp_path: Path
 ) -> None:
     with ExitStack() as stack:
-        second = stack.enter_context(running_node(tmp_path / "n2", *QUICK))
-        third = stack.enter_context(running_node(tmp_path / "n3", *QUICK))
+        second = stack.enter_context(running_node(tmp_path / "n2"))
+        third = stack.enter_context(running_node(tmp_path / "n3"))
         addresses = [str(node.event("listening")["address"]) for node in (second, third)]
         assert member("add", addresses[0], node=founder)["n2"]["part"] == "voter"
         assert member("add", addresses[1], "--learner", node=founder)["n3"]["part"] == "learner"
@@ -72,7 +70,7 @@ def test_nodes_are_added_promoted_made_leader_demoted_replaced_and_removed(
         for _ in range(2):
             assert member("demote", "n2", node=addresses[1])["n2"]["part"] == "learner"
             assert member("update", "n2", "--priority", "3", node=founder)["n2"]["priority"] == 3
-        with running_node(tmp_path / "n4", *QUICK) as fourth:
+        with running_node(tmp_path / "n4") as fourth:
             address = str(fourth.event("listening")["address"])
             for _ in range(2):
                 members = member("replace", "n3", address, node=founder)
@@ -97,7 +95,7 @@ def test_nodes_are_added_promoted_made_leader_demoted_replaced_and_removed(
 
 @pytest.mark.slow
 def test_a_wiped_node_rejoins_with_replace_only(founder: str, tmp_path: Path) -> None:
-    flags = (*QUICK, "--join", founder)
+    flags = ("--join", founder)
     with running_node(tmp_path / "n2", "--learner", *flags) as node:
         node.event("is a member now")
     shutil.rmtree(tmp_path / "n2")

@@ -19,7 +19,6 @@ from raftlog.client import Client
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.client.subscription import SubscriptionRefused
 from raftlog.core.ids import ClusterId
-from raftlog.core.settings import Settings
 from raftlog.machine.calls import CallFailed
 from raftlog.pb import admin_pb2, client_pb2, raft_pb2
 from raftlog.server import Address, BadOptions, Server
@@ -61,8 +60,7 @@ def directory(tmp_path):
 
 
 def options(directory, **more):
-    slow = Settings(election_timeout=300_000, heartbeat=30_000)  # several nodes of one process
-    return node_options(directory / "data", KeyValue, access=directory / "access.toml", settings=slow, **more)
+    return node_options(directory / "data", KeyValue, access=directory / "access.toml", **more)
 
 
 def by_token(directory, token):

@@ -10,7 +10,6 @@ from raftlog import Machine, command, query
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.certificates import Authority
 from raftlog.client.cluster_file import reserve_ports
-from raftlog.core.settings import Settings
 from raftlog.node.limits import NodeLimits
 from raftlog.server import Address, BadOptions, CannotServe, ServeOptions, Server
 from raftlog.transport.tls import TlsFiles
@@ -162,8 +161,7 @@ async def test_the_largest_command_of_a_front_end_reaches_every_node(tmp_path):
                 "initial": InitialCluster(addresses, 3),
                 "front_end": HERE,
             }
-            settings = Settings(election_timeout=3_000_000)
-            server = Server(node_options(tmp_path / f"n{number}", Blobs, settings=settings, **more))
+            server = Server(node_options(tmp_path / f"n{number}", Blobs, **more))
             servers.append(await stack.enter_async_context(server))
         await until(lambda: all(server.node and server.node.serving for server in servers), timeout=60)
         size = NodeLimits().command - 16

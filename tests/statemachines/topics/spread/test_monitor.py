@@ -13,7 +13,6 @@ from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.certificates import Authority
 from raftlog.admin.record_groups import known_record_groups, record_group_warnings
 from raftlog.client.cluster_file import reserve_ports
-from raftlog.core.settings import Settings
 from raftlog.machine.naming import spec_of_class
 from raftlog.server import Address, Server
 from raftlog.transport.tls import TlsFiles
@@ -26,7 +25,7 @@ from tests.raftlog.server.access.test_access_control import client_of, http_of, 
 from tests.statemachines.topics.record_batches import batch
 from tests.support.polling import until
 from tests.support.processes import process
-from tests.support.servers import HERE, member_of_all, options, serving
+from tests.support.servers import HERE, STEADY, member_of_all, options, serving
 
 
 def test_the_age_is_that_of_the_oldest_unconfirmed_instruction():
@@ -86,7 +85,7 @@ async def test_a_node_without_a_replica_shows_running_and_dead_record_groups(tmp
                 front_end=Address("127.0.0.1", ports[3 + at]),
                 http=HERE,
                 initial=InitialCluster(tuple(addresses), 3),
-                settings=Settings(election_timeout=900_000, heartbeat=100_000),
+                settings=STEADY,
                 drain_seconds=0.5,
             )
             servers.append(await owner.enter_async_context(Server(served)))
