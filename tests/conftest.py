@@ -21,6 +21,7 @@ from raftlog.checks.diagnosis import shrinker
 from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.loop import run as run_in_virtual_time
+from raftlog.util.process_limits import resident_bytes
 from tests.support import preloaded
 
 # Each attempt to shrink a failure is a fork, which takes a second in a large process on a busy machine.
@@ -78,9 +79,9 @@ def pytest_collection():
         gc.enable()
 
 
-_COLLECTION_SECONDS = 20
-"""The processor seconds between full garbage collections."""
-_collected_at = 0.0
+_COLLECTION_SECONDS, _COLLECTION_BYTES = 20, 512 << 20
+"""The processor time, or the growth of memory, after which a full garbage collection is due."""
+_collection_due = 0.0, 0
 _NODES = preloaded.Preloaded()
 
 
@@ -93,11 +94,12 @@ def pytest_runtest_protocol(item: pytest.Item):
 
 def _collect_garbage() -> None:
     """Scan the whole heap only between tests. That takes half a second, in which a test's servers would stand still."""
-    global _collected_at  # noqa: PLW0603
-    if time.process_time() > _collected_at + _COLLECTION_SECONDS:
+    global _collection_due  # noqa: PLW0603
+    seconds, size = _collection_due
+    if time.process_time() > seconds or resident_bytes() > size:
         gc.unfreeze()
         gc.collect()
-        _collected_at = time.process_time()
+        _collection_due = time.process_time() + _COLLECTION_SECONDS, resident_bytes() + _COLLECTION_BYTES
     gc.collect(1)
     gc.freeze()  # again for each test, because a simulation ends by unfreezing
 

@@ -38,12 +38,16 @@ class MemoryUse(NamedTuple):
 
 
 def memory_use() -> MemoryUse:
-    """Return the resident bytes of this process, and the lowest of its limits. Without `/proc`, the peak counts."""
+    """Return the resident bytes of this process, and the lowest of its limits."""
+    return MemoryUse(resident_bytes(), min([memory_limit(), *_address_limits()]))
+
+
+def resident_bytes() -> int:
+    """Return the resident bytes of this process. Without `/proc`, the peak counts."""
     try:
-        used = int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     except OSError:
-        used = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    return MemoryUse(used, min([memory_limit(), *_address_limits()]))
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
 def memory_limit() -> int:
