@@ -8,7 +8,7 @@ import signal
 import sys
 import time
 from collections import Counter
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext
 from importlib import import_module
 from itertools import chain
 from pathlib import Path
@@ -22,7 +22,7 @@ from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.loop import run as run_in_virtual_time
 from raftlog.util.process_limits import resident_bytes
-from tests.support import preloaded
+from tests.support import preloading
 
 # Each attempt to shrink a failure is a fork, which takes a second in a large process on a busy machine.
 shrinker._SECONDS = 60.0
@@ -51,6 +51,14 @@ collect_ignore = [] if sys.platform == "linux" else ["bench"]
 
 VIRTUAL_TIME_LIMIT = 3_600
 """The virtual seconds after which a simulation fails. Heartbeats would keep a stuck cluster running for ever."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    # A fork is not a child, so `make test-times` would miss its processor time.
+    if preloading.IS_SUPPORTED and config.getoption("--suite", None) != "measure":
+        stack = ExitStack()
+        stack.enter_context(preloading.preloading())
+        config.add_cleanup(stack.close)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
@@ -82,13 +90,12 @@ def pytest_collection():
 _COLLECTION_SECONDS, _COLLECTION_BYTES = 20, 512 << 20
 """The processor time, or the growth of memory, after which a full garbage collection is due."""
 _collection_due = 0.0, 0
-_NODES = preloaded.Preloaded()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item):
     _collect_garbage()
-    with _NODES.forking() if preloaded.IS_SUPPORTED and item.get_closest_marker("real") else nullcontext():
+    with preloading.new_interpreters() if item.get_closest_marker("new_interpreters") else nullcontext():
         return (yield)
 
 
@@ -105,7 +112,6 @@ def _collect_garbage() -> None:
 
 
 def pytest_sessionfinish() -> None:
-    _NODES.close()
     gc.unfreeze()  # pytest's last collection reports the files that were left open
 
 

@@ -11,7 +11,7 @@ from bench.wire_client import NotOk, WireClient
 from bench.workload import KEYS, VALUE
 from tests.support import ROOT
 
-pytestmark = pytest.mark.real
+pytestmark = [pytest.mark.real, pytest.mark.new_interpreters]
 
 
 @pytest.mark.slow

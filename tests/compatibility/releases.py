@@ -90,5 +90,4 @@ def _run_python(source: Path, *arguments: str) -> str:
 
 def _environment(source: Path) -> dict[str, str]:
     # The checkout comes second, and supplies only `tests`. Python's -P keeps the working directory out of the path.
-    # With a hash seed of its own, each node is a new interpreter instead of a preloaded fork.
-    return {**os.environ, "PYTHONPATH": os.pathsep.join((str(source), str(ROOT))), "PYTHONHASHSEED": "random"}
+    return {**os.environ, "PYTHONPATH": os.pathsep.join((str(source), str(ROOT)))}

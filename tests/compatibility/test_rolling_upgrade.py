@@ -21,7 +21,7 @@ from tests.support import ROOT
 from tests.support.polling import PollingTimeout, until
 from tests.support.processes import TIMEOUT, raftlog
 
-pytestmark = [pytest.mark.real, pytest.mark.slow]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.new_interpreters]
 
 T = TypeVar("T")
 

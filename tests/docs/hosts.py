@@ -3,12 +3,12 @@
 import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from raftlog.client.cluster_file import reserve_ports
+from tests.support.preloading import shell_path
 from tests.support.processes import TIMEOUT
 
 
@@ -18,7 +18,7 @@ class Hosts:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._addresses: dict[str, str] = {}
-        self.environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+        self.environment = {**os.environ, "PATH": shell_path()}
 
     def localize(self, text: str) -> str:
         """Replace the addresses in `text` with loopback addresses."""

@@ -5,7 +5,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from random import Random
 
 from raftlog.cli.commands.docs import Page
 from tests.support import ROOT
+from tests.support.preloading import shell_path
 from tests.support.processes import TIMEOUT
 
 _INSTALLING = ("make ", "source ", "pip ", "raftlog demo")
@@ -80,7 +80,7 @@ class _Reader:
         process = subprocess.Popen(
             ["bash", "-c", f"exec {line}"],
             cwd=self._folder,
-            env={**ours, "PATH": f"{Path(sys.executable).parent}:{ours['PATH']}", "no_proxy": "127.0.0.1"},
+            env={**ours, "PATH": shell_path(), "no_proxy": "127.0.0.1"},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if line.startswith("curl") else subprocess.STDOUT,

@@ -2,7 +2,7 @@
 
 - `cluster`, `operator`: the simulated cluster of whole nodes, and an `Operator` that reaches its nodes.
 - `servers`: real servers inside the test's event loop.
-- `processes`: the `raftlog` command, and the launcher of node processes. `preloaded` makes their starts cheap.
+- `processes`: the `raftlog` command, and the launcher of node processes. `preloading` makes their starts cheap.
 - `polling`: waiting for a condition.
 - `logs`, `tally`: log entries, commands and a small state machine.
 - `scenarios`, `seeds`: decorators and parameters for tests in virtual time.

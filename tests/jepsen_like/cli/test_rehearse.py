@@ -15,6 +15,7 @@ from jepsen_like.util.exit_codes import Exit
 
 @pytest.mark.accept  # `make rehearse` runs it alone: beside other tests, it could exceed their time limit
 @pytest.mark.real
+@pytest.mark.new_interpreters
 @pytest.mark.linux
 @pytest.mark.skipif(deployment.find_nginx() is None, reason="nginx is not installed")
 def test_a_minute_of_every_disturbance_is_clean(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.medium, pytest.mark.real]
+pytestmark = [pytest.mark.medium, pytest.mark.real, pytest.mark.new_interpreters]
 
 SCRIPT = str(Path(sys.executable).with_name("raftlog"))
 SENTENCE = "raftlog needs Linux or macOS: on Windows, run it in WSL or in a Linux container\n"
