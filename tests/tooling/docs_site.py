@@ -51,7 +51,17 @@ def install_generator() -> None:
     if not installed.issuperset(pins):
         print(f"Installing {' and '.join(pins)} ...", flush=True)
         subprocess.run(
-            [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "-q", *pins], check=True
+            [
+                sys.executable,
+                "-m",
+                "pip",
+                "--disable-pip-version-check",
+                "install",
+                "-q",
+                "--no-compile",
+                *pins,
+            ],
+            check=True,
         )
 
 

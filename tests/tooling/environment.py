@@ -95,6 +95,8 @@ def install(*, with_tools: bool) -> None:
         print("Installing raftlog and its dependencies into .venv.")
     project = ".[dev]" if with_tools else "."
     pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
+    if with_tools:
+        pip.append("--no-compile")  # most of their modules are never imported
     # The newest releases of some dependencies have no wheel for Intel Macs, and building them needs Rust.
     run_with_clock([*pip, "--prefer-binary", "--editable", project], started)
     print("The environment is ready (%.0f s)." % (time.monotonic() - started))

@@ -5,7 +5,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from pythons import EXTRAS_TESTS, extras
+from pythons import EXTRAS_TESTS, extras, pip_install
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "lowest"
@@ -35,7 +35,7 @@ def main() -> int:
     """Install the lowest versions, run the demo and the tests, and return the exit code."""
     python = PLACE / "bin" / "python"
     subprocess.run([sys.executable, "-m", "venv", "--clear", PLACE], check=True)
-    subprocess.run([python, "-m", "pip", "install", "--quiet", ROOT, *requirements()], cwd=ROOT, check=True)
+    subprocess.run(pip_install(python, ROOT, *requirements()), cwd=ROOT, check=True)
     job = subprocess.run([python, "-m", "raftlog", "demo"], cwd=ROOT, check=False).returncode
     chosen = ["-n", "auto", "--maxprocesses", "8", "-m", "not slow and not accept", *TESTS]
     return job or subprocess.run([python, "-m", "pytest", *chosen], cwd=ROOT, check=False).returncode

@@ -44,6 +44,8 @@ FEW_TESTS = (
 )
 FEW_TOOLS = ("hypothesis", "pytest")
 """Name prefixes of the development tools that `FEW_TESTS` need."""
+UNUSED_TOOLS = ("import-linter", "mypy", "pyarrow", "ruff", "types-")
+"""Name prefixes of the large development tools that `TESTS` do not need."""
 
 
 def project() -> dict:
@@ -84,23 +86,29 @@ def find_python(version: str) -> str | None:
     return str(prefix / "bin" / "python") if subprocess.run(create, check=False).returncode == 0 else None
 
 
+def pip_install(python: Path, *requirements: str | Path) -> list[str | Path]:
+    """Return the command that installs into an environment. Most modules are never imported, so none is compiled."""
+    return [python, "-m", "pip", "install", "--quiet", "--no-compile", *requirements]
+
+
 def passes(interpreter: str, version: str, tests: tuple[str, ...], marks: str) -> bool:
     """Install the package in a new environment, and return whether `raftlog docs`, the demo and the tests succeed."""
     folder = PLACE / version
     python, raftlog = folder / "bin" / "python", folder / "bin" / "raftlog"
-    pytest = [python, "-m", "pytest", "-q", "-n", "auto", "--maxprocesses", "8", "-m", marks]
+    pytest = [python, "-m", "pytest", "-q", "-m", marks]
     tools = project()["optional-dependencies"]["dev"]
     if tests == FEW_TESTS:
         tools = [each for each in tools if each.startswith(FEW_TOOLS)]
     else:
         unpinned = {package_of(each): each for each in extras()}
-        tools = [unpinned.get(package_of(each), each) for each in tools]
+        tools = [unpinned.get(package_of(each), each) for each in tools if not each.startswith(UNUSED_TOOLS)]
+        pytest += ["-n", "auto", "--maxprocesses", "8"]
     steps = (
         ([interpreter, "-m", "venv", "--clear", folder], ROOT),
-        ([python, "-m", "pip", "install", "--quiet", "."], ROOT),
+        (pip_install(python, "."), ROOT),
         ([raftlog, "docs", "installing#python"], folder),
         ([raftlog, "demo"], folder),
-        ([python, "-m", "pip", "install", "--quiet", "--no-compile", *tools], ROOT),
+        (pip_install(python, *tools), ROOT),
         ([*pytest, *tests], ROOT),
     )
     return all(subprocess.run(step, cwd=place, check=False).returncode == 0 for step, place in steps)
