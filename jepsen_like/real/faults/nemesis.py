@@ -15,6 +15,7 @@ from jepsen_like import faults
 from jepsen_like.faults import LEADER, AnyFault, name, with_leader_named
 from jepsen_like.faults.links import Link, between, one_way, ring
 from jepsen_like.real.control import Begin, End
+from jepsen_like.real.nodes.cluster_base import RaftlogCluster
 from jepsen_like.real.system import Changeable, HostFailed, Nodes, NodeUnderTest
 from raftlog.core.ids import Micros
 from raftlog.storage.disk import SECTOR
@@ -50,6 +51,8 @@ SimulatedOnly: TypeAlias = (
 """The faults that only the simulator can inject, because they need access to a node's memory."""
 DESTRUCTIVE = (faults.Damage, faults.Wipe)
 """The faults that destroy acknowledged data. Two such faults at once could destroy the last copy of an entry."""
+_USUAL_START_SECONDS = 3.0
+"""The time that schedules leave for a node's restart."""
 INTACT_TIMEOUT = 10.0
 """The max seconds that a destructive fault waits for all other nodes to be intact, before the fault is skipped."""
 
@@ -100,15 +103,27 @@ class Nemesis:
         self._cluster = cluster
         self._schedule = schedule
         self._observer = observer
+        self._origin = 0.0
+        """The event loop's time at second 0 of the schedule. Slow restarts move it forward."""
+        self._suspended = asyncio.Lock()
+        """Held while the schedule waits for a slow restart."""
 
     async def run(self) -> None:
         """Inject all faults, and return when the last one has ended."""
-        loop = asyncio.get_running_loop()
-        began = loop.time()
+        self._origin = asyncio.get_running_loop().time()
         async with asyncio.TaskGroup() as tasks:
             for fault in self._schedule:
-                await asyncio.sleep(max(began + fault.at / 1e6 - loop.time(), 0))
+                await self.sleep_until(fault.at / 1e6)
                 tasks.create_task(self._inject(fault), name=name(fault))
+
+    async def sleep_until(self, seconds: float) -> None:
+        """Sleep until the schedule has run for `seconds`, not counting the time in which it was suspended."""
+        while True:
+            origin = self._origin
+            await asyncio.sleep(max(origin + seconds - asyncio.get_running_loop().time(), 0))
+            async with self._suspended:
+                if self._origin == origin:
+                    return
 
     async def heal(self) -> None:
         """End all faults: restore the network, restart all nodes, restore the membership, and fix disks and clocks."""
@@ -143,6 +158,26 @@ class Nemesis:
                 lambda: self._observer("hits", fault, targets, leader),
             )
         self._observer("ends", fault, targets, leader)
+        if isinstance(fault, faults.Kill | faults.Crash | faults.Stop):
+            await self._wait_for_restart(targets)
+
+    async def _wait_for_restart(self, targets: Sequence[str]) -> None:
+        """Suspend the schedule for as long as a restart takes longer than usual.
+
+        On a busy host, the next fault would otherwise hit a cluster that has served no request since the last fault.
+        """
+        if not isinstance(self._cluster, RaftlogCluster):
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_USUAL_START_SECONDS):
+                await self._cluster.wait_until_started(targets)
+                return
+        loop = asyncio.get_running_loop()
+        async with self._suspended:
+            began = loop.time()
+            with suppress(HostFailed):  # the checks after the final heal report a node that hangs
+                await self._cluster.wait_until_started(targets)
+            self._origin += loop.time() - began
 
     async def _wait_until_others_intact(self, targets: Sequence[str]) -> bool:
         """Wait until all nodes except `targets` hold all the data that they acknowledged. Return False on timeout."""

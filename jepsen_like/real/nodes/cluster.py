@@ -147,7 +147,10 @@ class ProcessCluster(RaftlogCluster[Host]):
                 host.setting = msgspec.structs.replace(host.setting, routes=self.network.routes(host.name))
                 host.within = self.network.within(host.name)
             await self.start_all()
-            await self.until("all nodes respond", self.all_respond)
+            await self.wait_until_started(self.names)
+            for host in self.hosts.values():
+                if not host.runs:
+                    raise HostFailed(f"{host.name} exited while it was starting\n{host.last_words()}")
             if self._is_new:
                 await initialise(self.operator, self.addresses)
             await self.until("a leader is known", self.has_leader)
@@ -278,6 +281,7 @@ class ProcessCluster(RaftlogCluster[Host]):
         host.setting = msgspec.structs.replace(host.setting, join=others, cluster=())
         host.wiped = False
         await host.start()
+        await self.wait_until_started([host.name])
 
         async def votes() -> bool:
             try:

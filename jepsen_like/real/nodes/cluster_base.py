@@ -19,7 +19,9 @@ TIMEOUT = 30.0
 """The seconds within which a healthy cluster completes any request, even on a slow host under load."""
 PATIENCE = TIMEOUT
 """The former name of `TIMEOUT`."""
-_POLL = 0.05
+START_TIMEOUT = 180.0
+"""The seconds after which a node that is starting counts as hung. On a busy host, imports alone take many seconds."""
+_MIN_POLL, _MAX_POLL = 0.05, 0.25
 
 
 class NodeCluster(Generic[N]):
@@ -45,10 +47,12 @@ class NodeCluster(Generic[N]):
             HostFailed: the condition did not hold within the timeout. The message includes the end of each node's
                 log.
         """
+        interval = _MIN_POLL
         try:
             async with asyncio.timeout(timeout):
-                while not await condition():  # noqa: ASYNC110 - other processes send no notification
-                    await asyncio.sleep(_POLL)
+                while not await condition():
+                    await asyncio.sleep(interval)
+                    interval = min(1.1 * interval, _MAX_POLL)  # polls take processor time from slow nodes
         except TimeoutError:
             logs = "\n".join(f"--- {host.name}\n{host.last_words()}" for host in self.hosts.values())
             raise HostFailed(f"timed out after {timeout:g} s waiting until {description}\n{logs}") from None
@@ -120,6 +124,7 @@ class RaftlogCluster(NodeCluster[N]):
 
     async def caught_up(self) -> None:
         """Wait until all members have applied the same entries and have the same state, in every group."""
+        await self.wait_until_started([host.name for host in self.members])
         await self.until("all nodes are in the same state", self._has_converged)
 
     async def _has_converged(self) -> bool:
@@ -141,6 +146,20 @@ class RaftlogCluster(NodeCluster[N]):
         # A node may still run a group that was removed.
         running = {status.group for reply in replies for status in reply.groups}
         return len(replies) == len(self.members) and 0 < len(views) == len(running)
+
+    async def wait_until_started(self, names: Sequence[str]) -> None:
+        """Wait until each of the nodes has responded to a status request, has exited, or is paused.
+
+        Raises:
+            HostFailed: a node is still starting after `START_TIMEOUT`.
+        """
+        silent = set(names)
+
+        async def have_started() -> bool:
+            silent.difference_update(await self.statuses())
+            return not any(self.hosts[name].runs and not self.hosts[name].paused for name in silent)
+
+        await self.until("the nodes have started", have_started, START_TIMEOUT)
 
     async def all_respond(self) -> bool:
         """Return whether every node responds to a status request."""

@@ -130,7 +130,7 @@ class _Run:
             watching = tasks.create_task(self._watch_direct_links(), name="direct links")
             tasks.create_task(self.clients.run(self._trial.clients), name="clients")
             await self._nemesis.run()
-            await asyncio.sleep(max(0.0, self._trial.seconds - self._now()))
+            await self._nemesis.sleep_until(self._trial.seconds)
             # Heal while the clients are still running, to measure how soon the cluster serves again.
             await self._heal()
             self.clients.stop()
