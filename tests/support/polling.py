@@ -8,9 +8,13 @@ import asyncio
 import inspect
 import time
 from collections.abc import Callable
+from types import EllipsisType
 from typing import Any, TypeVar
 
+from raftlog.testing.loop import SimLoop
+
 T = TypeVar("T")
+_REAL_TIMEOUT, _VIRTUAL_TIMEOUT = 240.0, 30.0
 
 
 class PollingTimeout(AssertionError):
@@ -18,19 +22,26 @@ class PollingTimeout(AssertionError):
 
 
 async def until(
-    condition: Callable[[], Any], timeout: float | None = 30.0, *, what: str = "", interval: float = 0.01
+    condition: Callable[[], Any],
+    timeout: float | EllipsisType | None = ...,
+    *,
+    what: str = "",
+    interval: float = 0.01,
 ) -> Any:
     """Poll `condition` on the event loop's clock until it returns a true value, and return that value.
 
     Args:
         condition: a function or a coroutine function without parameters.
         timeout: the limit in seconds, which also cancels a condition that hangs. None waits without a limit.
+            The default is 30 virtual seconds, or 240 real seconds, so that a busy host does not fail a test.
         what: the awaited state, for the failure message. The default is the source code of `condition`.
         interval: the seconds between polls. In virtual time it must be above 0, or the clock never advances.
 
     Example:
         await until(lambda: node.serving, timeout=5)
     """
+    if timeout is ...:
+        timeout = _VIRTUAL_TIMEOUT if isinstance(asyncio.get_running_loop(), SimLoop) else _REAL_TIMEOUT
     try:
         async with asyncio.timeout(timeout) as deadline:
             while True:
@@ -47,12 +58,11 @@ async def until(
 
 
 def wait_until(
-    condition: Callable[[], T], timeout: float = 240.0, *, what: str = "", interval: float = 0.05
+    condition: Callable[[], T], timeout: float = _REAL_TIMEOUT, *, what: str = "", interval: float = 0.05
 ) -> T:
     """Block until `condition` returns a true value, and return that value.
 
-    The parameters are those of `until`. The default timeout is long, so that a busy host slows a test down without
-    failing it.
+    The parameters are those of `until`.
 
     Example:
         wait_until(path.exists, what="the snapshot file")

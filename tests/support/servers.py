@@ -69,7 +69,7 @@ async def _until_all_are_led(server: Server) -> None:
         runs_all = node.knows_all_machines and not node.machines.awaited
         return is_settled and runs_all and all(map(node.is_group_serving, node.groups()))
 
-    await until(are_led, timeout=60, what="all machines are led")
+    await until(are_led, what="all machines are led")
 
 
 async def create_log(directory: Path) -> None:
@@ -100,4 +100,4 @@ async def serving(address: str) -> StatusReply:
             status = await operator.status(address)
             return status if status.serving else None
 
-        return await until(status_if_serving, timeout=60, what=f"{address} to serve")
+        return await until(status_if_serving, what=f"{address} to serve")

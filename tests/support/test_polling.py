@@ -26,7 +26,7 @@ async def test_until_times_out_in_virtual_time_and_shows_the_condition() -> None
 
 @pytest.mark.virtual_time
 async def test_until_cancels_a_condition_that_hangs() -> None:
-    with pytest.raises(AssertionError, match="waiting for: a leader"):
+    with pytest.raises(AssertionError, match=r"after 30\.0 s while waiting for: a leader"):
         await until(asyncio.Event().wait, what="a leader")
 
 

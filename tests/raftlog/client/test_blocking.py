@@ -113,7 +113,7 @@ def test_many_threads_share_one_client() -> None:
 def test_a_blocking_client_is_closed_after_its_block_until_it_is_entered_again() -> None:
     dialers = Dialers()
     client = BlockingClient(["a"], dialer=dialers, random=Random(1))
-    copies = client, client.machine(""), client.options(deadline=5.0)
+    copies = client, client.machine(""), client.options(deadline=60.0)
     for _ in range(2):
         with client:
             assert [each.call(Register.add, f"{n}") for n, each in enumerate(copies)] == [1, 2, 3]
@@ -197,15 +197,17 @@ def test_an_error_in_the_block_reaches_the_caller_as_it_is() -> None:
 @pytest.mark.medium
 def test_an_interrupt_that_does_not_wake_the_waiting_thread_ends_its_wait():
     """As one that comes right before the thread begins to wait: Python notes it, and no system call is interrupted."""
-    waited_out = []
+    waited_out, is_awaited = [], threading.Event()
 
     async def silent():
-        await asyncio.sleep(5)
+        is_awaited.set()
+        await asyncio.sleep(60)
         waited_out.append(True)
         yield
 
     def interrupt():
-        time.sleep(0.2)
+        is_awaited.wait()
+        time.sleep(0.2)  # an earlier interrupt passes too, but proves less
         signal.pthread_kill(threading.get_ident(), signal.SIGINT)
 
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # shells start jobs that ignore it

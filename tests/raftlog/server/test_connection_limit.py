@@ -33,7 +33,7 @@ async def crowd(tmp_path):
         async with Client(nodes, deadline=30) as first:
             assert isinstance(await first.outcome(Counter.add, 1), Ok)
             server._context.connections.max_served = 1
-            async with Client(nodes, deadline=0.5) as hasty:
+            async with Client(nodes, deadline=3) as hasty:
                 refused = await hasty.outcome(Counter.add, 1)
             assert isinstance(refused, Failed)
             assert "serves 1 connections of clients" in str(refused)

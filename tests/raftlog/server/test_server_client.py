@@ -9,7 +9,6 @@ from raftlog import AnswerLater, CallFailed, Machine, query
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.ids import META_GROUP
-from raftlog.core.settings import Settings
 from raftlog.server import Address, Server
 from statemachines.counter import Counter
 from tests.support.servers import options
@@ -21,7 +20,7 @@ pytestmark = pytest.mark.real
 async def test_it_needs_no_connection_to_its_own_node_and_follows_the_leader(tmp_path):
     addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(2))
     async with AsyncExitStack() as stack:
-        more = {"initial": InitialCluster(addresses, 2), "settings": Settings()}
+        more = {"initial": InitialCluster(addresses, 2)}
         own, other = [
             await stack.enter_async_context(
                 Server(options(tmp_path / f"n{n}", listen=Address.parse(each), **more))

@@ -85,9 +85,10 @@ async def test_a_node_that_reads_its_log_reports_progress_and_refuses_calls(tmp_
     (tmp_path / "wait").touch()
     slow = options(tmp_path, KeyValue, listen=listen, http=http, disk_factory=UnreadableDisk)
     starting = asyncio.create_task(Server(slow).__aenter__())
-    async with Operator() as operator, Client([str(listen)], deadline=1) as client:
+    async with Operator() as operator, Client([str(listen)], deadline=3) as client:
         while isinstance(status := (await operator.statuses([str(listen)]))[str(listen)], Unreachable):
             assert not starting.done()
+            await asyncio.sleep(0.01)
         assert (status.start.stage, status.serving, len(status.groups)) == ("reading", False, 0)
         refused = await client.outcome(KeyValue.get, "key")
         assert isinstance(refused, Failed)

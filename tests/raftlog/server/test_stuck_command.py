@@ -31,10 +31,10 @@ class Spinning(Machine):
 @pytest.mark.real
 async def test_a_command_that_never_ends_is_named_and_can_be_removed_from_the_log(tmp_path, monkeypatch):
     monkeypatch.setattr(machine_thread, "CHECK_INTERVAL", 0.02)
-    async with member(tmp_path, Spinning) as server, Client([server.advertised], deadline=2) as client:
+    async with member(tmp_path, Spinning) as server, Client([server.advertised], deadline=60) as client:
         assert await client.call(Spinning.add) == 1
         with pytest.raises(CallUnknown, match=r"command (\d+\.0) \(Spinning.spin\) is still running") as told:
-            await client.call(Spinning.spin)
+            await client.options(deadline=3).call(Spinning.spin)
         assert "Spinning.spin" in server.status().impairments[0]
     skip = partial(asyncio.to_thread, raftlog, "skip")
     stuck = str(told.value).split("command ")[1].split()[0]

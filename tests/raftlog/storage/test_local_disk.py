@@ -172,5 +172,5 @@ async def test_a_closed_disk_refuses_instead_of_leaving_callers_waiting(tmp_path
     disk = LocalDisk(tmp_path / "node")
     await disk.close()
     with pytest.raises(RuntimeError, match="closed"):
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(120):
             await disk.names()

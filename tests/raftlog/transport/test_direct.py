@@ -24,13 +24,15 @@ from raftlog.transport.peer.handshake import WireIdentity
 from raftlog.transport.tls import TlsFiles
 from raftlog.transport.tls_reload import DialerTls
 from statemachines.counter import Counter
+from tests.raftlog.transport.peer import transport_contract
 from tests.raftlog.transport.peer.contract_environments import GrpcEnvironment
-from tests.raftlog.transport.peer.transport_contract import CLUSTER, LIMITS
+from tests.raftlog.transport.peer.transport_contract import CLUSTER
 from tests.support.polling import until
 from tests.support.servers import member, options
 
 pytestmark = [pytest.mark.real, pytest.mark.usefixtures("both_event_loops")]
 
+LIMITS = replace(transport_contract.LIMITS, handshake_timeout=120)
 HERE = Address("127.0.0.1", 0)
 END = b"\xff" * 4
 

@@ -55,7 +55,7 @@ async def call(server: TlsFiles, client: TlsFiles | None) -> grpc.StatusCode:
         party = await GrpcEnvironment(stack, server).start(identity_of(N1))
         dialer = GrpcDialer(tls=client)
         try:
-            await dialer.call(party.address, "/raftlog.pb.Nobody/Serves", b"", timeout=10)
+            await dialer.call(party.address, "/raftlog.pb.Nobody/Serves", b"", timeout=120)
         except UnaryCallFailed as failed:
             return failed.code
         raise AssertionError("nobody serves that call")

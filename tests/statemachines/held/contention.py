@@ -88,6 +88,8 @@ class Contest:
         self.nodes: dict[str, RunningNode] = {}
         self.contenders: list[subprocess.Popen[str]] = []
         self.cut: set[int] = set()
+        self._writes: list[Write] = []
+        self._parsed_bytes = 0
 
     @property
     def flags(self) -> list[str]:
@@ -97,13 +99,29 @@ class Contest:
         worker = (sys.executable, "-IS", "-c", WORKER, self._resource, str(len(self.contenders)))
         self.contenders.append(start_lock("job", *self.flags, "--ttl", str(self._ttl), "--", *worker))
 
+    def keep_contenders(self, count: int) -> None:
+        """Start contenders until `count` are running. On a busy host, a holder may lose its lease and exit."""
+        for _ in range(count - sum(process.poll() is None for process in self.contenders)):
+            self.add_contender()
+
     def writes(self) -> list[Write]:
-        lines = map(str.split, self._resource.read_text().split("\n")[:-1])
-        return [Write(*map(int, words[:4]), float(words[4])) for words in lines]
+        # Parse only new lines: the nodes' traffic passes through threads of this process, which need the GIL.
+        with self._resource.open("rb") as file:
+            file.seek(self._parsed_bytes)
+            for line in file.read().split(b"\n")[:-1]:
+                *numbers, time = line.split()
+                self._writes.append(Write(*map(int, numbers), float(time)))
+                self._parsed_bytes += len(line) + 1
+        return list(self._writes)
 
     def first_after(self, token: int) -> Write:
         """The first request with a greater token, as soon as there is one."""
-        return wait_until(lambda: next((write for write in self.writes() if write.token > token), None))
+
+        def first() -> Write | None:
+            self.keep_contenders(2)  # the last holder may be stopped
+            return next((write for write in self.writes() if write.token > token), None)
+
+        return wait_until(first, what=f"a token above {token}")
 
     def refused(self) -> list[Write]:
         """The requests that came with a smaller token than an earlier one."""
@@ -134,14 +152,14 @@ class Contest:
 
 
 @contextmanager
-def contest_in(directory: Path, ttl: float) -> Iterator[Contest]:
+def contest_in(directory: Path, ttl: float, node_flags: tuple[str, ...] = ()) -> Iterator[Contest]:
     """A contest without contenders yet."""
     contest = Contest(directory / "resource", ttl)
     with ExitStack() as stack:
         proxies = [Proxy(contest.owner_of, contest.cut) for _ in range(3)]
         for number, proxy in enumerate(proxies):
             stack.callback(proxy.listener.shutdown, socket.SHUT_RDWR)
-            flags = ("--machine", "locks", "--advertise", proxy.address)
+            flags = ("--machine", "locks", "--advertise", proxy.address, *node_flags)
             contest.nodes[proxy.address] = stack.enter_context(running_node(directory / f"n{number}", *flags))
         for proxy in proxies:
             target = str(contest.nodes[proxy.address].event("listening")["address"])

@@ -20,14 +20,16 @@ from tests.support.processes import TIMEOUT, raftlog
 FAULTS = ("killed", "stopped", "stopped with its command", "cut off")
 
 
-def until_four_wait(contest: Contest) -> None:
-    def waiting() -> int:
-        # On an overloaded host, a holder may lose its lease without a fault, and exit.
-        if sum(process.poll() is None for process in contest.contenders) < 5:
-            contest.add_contender()
-        return json.loads(raftlog("lock", "job", "--show", "--json", *contest.flags).out).get("waiting", 0)
+def until_four_wait(contest: Contest) -> Write:
+    """Wait until the current holder's command runs and four contenders wait. Return the command's last request."""
 
-    wait_until(lambda: waiting() >= 4)
+    def holder() -> Write | None:
+        contest.keep_contenders(5)
+        shown = json.loads(raftlog("lock", "job", "--show", "--json", *contest.flags).out)
+        last = max(contest.writes())
+        return last if shown.get("waiting", 0) >= 4 and shown["token"] == last.token else None
+
+    return wait_until(holder, what="a holder and four waiters", interval=0.5)
 
 
 def suffer(contest: Contest, holder: Write, fault: str, pause: float) -> float:
@@ -66,22 +68,19 @@ def suffer(contest: Contest, holder: Write, fault: str, pause: float) -> float:
 
 
 def compete(contest: Contest, rounds: int, pause: float) -> list[float]:
-    for _ in range(5):
-        contest.add_contender()
+    contest.keep_contenders(5)
     contest.first_after(0)
-    delays = []
-    for fault in FAULTS * rounds:
-        until_four_wait(contest)
-        delays.append(suffer(contest, max(contest.writes()), fault, pause))
+    delays = [suffer(contest, until_four_wait(contest), fault, pause) for fault in FAULTS * rounds]
     workers = {(write.token, write.worker) for write in contest.writes()}
     assert len(workers) == len(dict(workers)), "two commands had one token"
     return delays
 
 
 @pytest.mark.slow
+@pytest.mark.real
 @pytest.mark.linux
 def test_only_a_command_that_was_stopped_outlives_its_lease(tmp_path: Path) -> None:
-    with contest_in(tmp_path, ttl=5) as contest:
+    with contest_in(tmp_path, ttl=5, node_flags=("--election-timeout", "3000")) as contest:
         compete(contest, rounds=1, pause=0)
 
 
@@ -97,8 +96,7 @@ def test_a_new_holder_comes_within_the_lease(tmp_path: Path) -> None:
 @pytest.mark.linux
 def test_the_lock_outlasts_the_leader_of_the_cluster(tmp_path: Path, number: signal.Signals) -> None:
     with contest_in(tmp_path, ttl=15) as contest:
-        for _ in range(5):
-            contest.add_contender()
+        contest.keep_contenders(5)
         holder = contest.first_after(0)
         until_four_wait(contest)
         status = json.loads(raftlog("status", "--json", *contest.nodes).out)

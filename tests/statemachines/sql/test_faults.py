@@ -13,13 +13,14 @@ from sqlalchemy.exc import DBAPIError
 from jepsen_like.check import History, Verdict, check_bank, check_list_append
 from raftlog import CallUnknown
 from statemachines.sql import dbapi
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.accept]
 
 ACCOUNTS = range(6)
 TOTAL = 600
 THREADS = 8
-SECONDS = 45
+FAULTS = 8
 TABLES = (
     "create table account (id integer primary key, balance integer check (balance >= 0))",
     "create table done (id integer primary key)",
@@ -39,8 +40,8 @@ class Program:
         self.acknowledged, self.refused, self.unknown = set[int](), set[int](), set[int]()
         self._calls = 0
 
-    def run(self, until: float) -> None:
-        while time.monotonic() < until:
+    def run(self, stop: threading.Event) -> None:
+        while not stop.is_set():
             self._calls += 1
             self.random.choice((self.transfer, self.transfer, self.read, self.append))()
 
@@ -127,31 +128,37 @@ def test_no_transaction_is_lost_or_seen_in_part(raft_cluster: Any) -> None:
             db.execute(text(each))
         db.execute(text("insert into account values (:id, 100)"), [{"id": each} for each in ACCOUNTS])
     programs = [Program(engine, number) for number in range(THREADS)]
-    until = time.monotonic() + SECONDS
-    threads = [threading.Thread(target=each.run, args=(until,)) for each in programs]
+    stop = threading.Event()
+    threads = [threading.Thread(target=each.run, args=(stop,)) for each in programs]
     for thread in threads:
         thread.start()
-    faults = 0
-    while time.monotonic() < until - 5:
-        (raft_cluster.kill, raft_cluster.partition)[faults % 2]("leader")
-        faults += 1
-        time.sleep(3)
-        raft_cluster.heal()
-        time.sleep(1)
-    for thread in threads:
-        thread.join()
+
+    def wait_for_transfers() -> None:
+        wanted = sum(len(each.acknowledged) for each in programs) + THREADS
+        wait_until(lambda: sum(len(each.acknowledged) for each in programs) >= wanted)
+
+    try:
+        wait_for_transfers()
+        for number in range(FAULTS):
+            (raft_cluster.kill, raft_cluster.partition)[number % 2]("leader")
+            wait_for_transfers()
+            raft_cluster.heal()
+            wait_for_transfers()
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join()
     with engine.connect() as db:
         done = set(db.execute(text("select id from done")).scalars())
     engine.dispose()
     acknowledged = set[int]().union(*(each.acknowledged for each in programs))
     figures = {
-        "faults": faults,
+        "faults": FAULTS,
         "transfers": len(acknowledged),
         "refused": sum(len(each.refused) for each in programs),
         "unknown": sum(len(each.unknown) for each in programs),
     }
     print(figures)  # noqa: T201 - for `pytest -s`
-    assert min(faults, len(acknowledged)) > 3, f"the run shows nothing: {figures}"
     assert not acknowledged - done, "acknowledged transfers are lost"
     bank = check_bank(History.merged(*(each.bank for each in programs)), total=TOTAL, accounts=ACCOUNTS)
     lists = check_list_append(History.merged(*(each.lists for each in programs)))

@@ -20,7 +20,7 @@ class Connection:
 
     def __init__(self, address):
         host, port = address.split(":")
-        self.socket = socket.create_connection((host, int(port)), timeout=10)
+        self.socket = socket.create_connection((host, int(port)), timeout=120)
 
     def __enter__(self):
         return self

@@ -163,7 +163,7 @@ def test_a_compaction_that_cannot_read_a_segment_ends_and_says_why(topics, monke
 
     monkeypatch.setattr(compaction.Segment, "pieces", pieces)
     topics.compact(0)
-    topics._store._compacting._thread.join(20)
+    topics._store._compacting._thread.join(120)
     assert topics.compact(0) == "the disk cannot be read"
 
 

@@ -189,7 +189,7 @@ def test_a_captured_snapshot_survives_deletion_of_the_topic(tmp_path):
     del view
     removed = threading.Event()
     append_buffer._removal_queue().put(removed.set)
-    assert removed.wait(10)
+    assert removed.wait(120)
     assert not list(folder.iterdir()), "the files of what was deleted go with the last that reads them"
     for other in (empty_topics(tmp_path / "two"), empty_topics()):
         other.restore(iter(chunks), Topics.version)

@@ -1,13 +1,13 @@
 """`raftlog timers` and `raftlog kv put --ttl` on real nodes, also on one that is restored from a backup."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest
 
 from raftlog import BlockingClient
 from statemachines.lock import Locks
+from tests.support.polling import wait_until
 from tests.support.processes import raftlog, serving_node
 
 pytestmark = pytest.mark.real
@@ -16,9 +16,7 @@ FAILED, USAGE = 1, 2
 
 
 def wait_until_gone(key: str, node: str) -> None:
-    deadline = time.monotonic() + 60
-    while raftlog("kv", "get", key, "--node", node).code != FAILED:
-        assert time.monotonic() < deadline, f"{key} has not expired"
+    wait_until(lambda: raftlog("kv", "get", key, "--node", node).code == FAILED, what=f"{key} to expire")
 
 
 @pytest.mark.medium

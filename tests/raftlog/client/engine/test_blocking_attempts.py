@@ -133,7 +133,7 @@ async def test_an_interrupt_leaves_the_session_usable(node):
 async def test_a_sent_command_is_unknown_after_its_deadline(node):
     def scenario(client):
         with lose_responses(), pytest.raises(CallUnknown, match="has not responded"):
-            client.options(deadline=0.1).call(KeyValue.put, "late", b"")
+            client.options(deadline=1).call(KeyValue.put, "late", b"")
         assert increment(client, 5) == [1, 2, 3, 4, 5]
 
     async with node as server:

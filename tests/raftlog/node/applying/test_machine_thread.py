@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import threading
+import time
 from functools import partial
 from importlib import import_module
 from random import Random
@@ -21,7 +22,7 @@ async def run_to_end(runner, work):
 def wait_until_at_line(function, offset):
     place = function.__code__, function.__code__.co_firstlineno + offset
     while all((frame.f_code, frame.f_lineno) != place for frame in sys._current_frames().values()):
-        pass
+        time.sleep(0.001)
 
 
 async def test_runner_runs_each_work_once(runner: Runner) -> None:
@@ -145,8 +146,8 @@ async def test_an_interruption_waits_for_an_import(runner: Runner, tmp_path, mon
             pass
 
     assert not runner.run(work, ended.set)
-    while not hasattr(module := sys.modules.get("slow_import"), "MAY_END"):
-        pass
+    while not hasattr(module := sys.modules.get("slow_import"), "MAY_END"):  # noqa: ASYNC110 - no event
+        await asyncio.sleep(0.001)
     runner.interrupt()
     module.MAY_END.append(True)
     await ended.wait()

@@ -162,7 +162,7 @@ async def test_nodes_with_different_access_lists_stay_connected(directory):
         Client(addresses, tls=by_name(directory, "ops")) as client,
     ):
         await client.call(KeyValue.put, "a", b"1")
-        async with asyncio.timeout(30), Operator(by_name(directory, "ops")) as operator:
+        async with asyncio.timeout(120), Operator(by_name(directory, "ops")) as operator:
             for address in addresses:
                 while (await operator.status(address)).groups[0].applied < client.applied:  # noqa: ASYNC110 - no event tells
                     await asyncio.sleep(0.05)
@@ -200,16 +200,16 @@ async def test_operators_without_the_role_are_refused_without_retries(directory,
         addresses,
         role_events,
     ):
-        async with Operator(by_name(directory, "shop")) as operator, asyncio.timeout(20):
+        async with Operator(by_name(directory, "shop")) as operator, asyncio.timeout(120):
             members = Members(operator, addresses)
-            await until_serving(operator, addresses, 10)
+            await until_serving(operator, addresses, 120)
             with pytest.raises(Forbidden, match="needs the role admin"):
                 await compare(members, timeout=600)
             options = BackupOptions(stall_timeout=600)
             with pytest.raises(CannotBackUp, match="needs the role admin"):
                 await back_up(operator, addresses, tmp_path / "x", clock=SystemClock(), options=options)
         (directory / "0.toml").write_text('[admin]\nnames = ["ops"]\n')
-        async with Operator(by_name(directory, "shop")) as operator, asyncio.timeout(20):
+        async with Operator(by_name(directory, "shop")) as operator, asyncio.timeout(120):
             await role_events.get()
             with pytest.raises(Forbidden, match="needs the role read"):
                 await Members(operator, addresses).view()

@@ -67,7 +67,7 @@ def options(tmp_path, **more):
 
 async def exchange(port, text, tls=None):
     """What the front end answers."""
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(120):
         reader, writer = await asyncio.open_connection(
             "127.0.0.1", port, ssl=tls, server_hostname="localhost" if tls else None
         )

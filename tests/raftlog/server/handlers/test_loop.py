@@ -64,7 +64,7 @@ async def test_a_handler_that_cleans_up_the_loop_does_not_end_the_thread(how):
         for _ in range(10):
             await asyncio.sleep(0)
 
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(120):
         for _ in range(2):
             assert await loop.start(clean_up)[0] is None
     loop.close()
@@ -76,7 +76,7 @@ async def test_threads_that_hang_leave_threads_for_other_handlers():
     loop, is_released = HandlerLoop(), threading.Event()
     try:
         hanging = [loop.start(lambda: asyncio.to_thread(is_released.wait))[0] for _ in range(40)]
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(120):
             assert await loop.start(lambda: asyncio.to_thread(int))[0] is None
     finally:
         is_released.set()

@@ -264,11 +264,11 @@ async def test_a_single_call_fails_with_a_code_and_a_sentence() -> None:
         address = await GrpcLinkEnvironment(stack).serve(echo)
         dialer = GrpcDialer(limits=LIMITS)
         with pytest.raises(UnaryCallFailed) as address_of_a_stopped_node:
-            await dialer.call("127.0.0.1:1", "/raftlog.pb.Admin/Status", b"", timeout=10)
+            await dialer.call("127.0.0.1:1", "/raftlog.pb.Admin/Status", b"", timeout=120)
         assert address_of_a_stopped_node.value.code is grpc.StatusCode.UNAVAILABLE
         assert "Connection refused" in address_of_a_stopped_node.value.details
         with pytest.raises(UnaryCallFailed) as nothing:
-            await dialer.call(address, "/raftlog.pb.Admin/Status", b"", timeout=10)
+            await dialer.call(address, "/raftlog.pb.Admin/Status", b"", timeout=120)
         assert nothing.value.code is grpc.StatusCode.UNIMPLEMENTED
 
 

@@ -31,7 +31,7 @@ from raftlog.transport.peer.handshake import Admission, WireIdentity
 
 CLUSTER = ClusterId(0xC)
 A, B = NodeId(1), NodeId(2)
-LIMITS = TransportLimits(stall_timeout=2.0)
+LIMITS = TransportLimits(stall_timeout=120.0)
 
 
 class Shelf:

@@ -13,14 +13,15 @@ pytestmark = pytest.mark.real
 LOSES_UNSYNCED = ("--disk-factory", "raftlog.testing.volatile_disk:VolatileDisk")
 
 
-def put_until_it_dies(address: str) -> list[str]:
+def put_until_it_dies(server: RunningNode) -> list[str]:
     """The keys whose writing was acknowledged."""
     kept: list[str] = []
     for number in range(50):
-        done = raftlog("kv", "put", f"k{number}", "v", "--node", address, "--timeout", "2")
-        if done.code != 0:
+        done = raftlog("kv", "put", f"k{number}", "v", "--node", address(server), "--timeout", "2")
+        if done.code == 0:
+            kept.append(f"k{number}")
+        elif server.process.poll() is not None:  # on a busy host, a write to a live node can time out too
             return kept
-        kept.append(f"k{number}")
     raise AssertionError("fifty writes, and it never came by the failpoint")
 
 
@@ -41,7 +42,7 @@ def test_acknowledged_entries_survive_a_crash_at_a_failpoint(rule: str, tmp_path
         server.event("serving")
         status = raftlog("status", address(server))
         assert f"failpoints are armed, so it fails on purpose: {rule}" in status.out + status.err
-        kept = put_until_it_dies(address(server))
+        kept = put_until_it_dies(server)
         assert server.end() == -signal.SIGKILL
         assert server.event("failpoint strikes")["at"] == rule.partition("=")[0]
     with running_node(tmp_path / "n1", *LOSES_UNSYNCED) as server:

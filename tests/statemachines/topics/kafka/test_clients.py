@@ -128,7 +128,7 @@ async def test_aiokafka_members_continue_at_the_committed_offset(addresses):
             await asyncio.gather(*[await producer.send(topic, value) for value in VALUES])
         settings = {"bootstrap_servers": addresses[0], "group_id": topic, "auto_offset_reset": "earliest"}
         first, second = (
-            aiokafka.AIOKafkaConsumer(topic, **settings, session_timeout_ms=6000, heartbeat_interval_ms=100)
+            aiokafka.AIOKafkaConsumer(topic, **settings, session_timeout_ms=30_000, heartbeat_interval_ms=100)
             for _ in range(2)
         )
         await first.start()

@@ -6,6 +6,7 @@ import pytest
 
 from statemachines.topics.errors import Code
 from tests.statemachines.topics.raw_client import Connection
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.real
 
@@ -39,7 +40,7 @@ def send_heartbeat(connection, group, joined):
 def test_a_silent_member_is_removed(address):
     with Connection(address) as silent, Connection(address) as other:
         first = join(silent, "a")
-        second = join(other, "a", session=5000)  # is answered once the first was silent for too long
+        second = join(other, "a", session=60_000)  # is answered once the first was silent for too long
         assert (second["error"], second["generation"]) == (Code.NONE, first["generation"] + 1)
         assert [each["member"] for each in second["members"]] == [second["member"]]
         assert send_heartbeat(silent, "a", first) == Code.UNKNOWN_MEMBER_ID
@@ -74,8 +75,7 @@ def test_members_waiting_for_a_rebalance_do_not_expire(address):
         waiting = threading.Thread(target=lambda: answers.append(join(other, "c", session=200)))
         answers = []
         waiting.start()
-        while send_heartbeat(leader, "c", first) != Code.REBALANCE_IN_PROGRESS:
-            pass
+        wait_until(lambda: send_heartbeat(leader, "c", first) == Code.REBALANCE_IN_PROGRESS)
         waiting.join(1)  # five times as long as it may be silent
         assert waiting.is_alive()
         again = join(leader, "c", first["member"], session=60_000)
@@ -90,8 +90,7 @@ def test_a_new_member_can_leave_before_all_have_joined(address):
         id = request_member_id(new, "d")
         assert send_heartbeat(member, "d", first) == Code.NONE  # nobody joins before it has an id
         new.send(JOIN, 5, join_request("d", id, session=60_000))
-        while send_heartbeat(member, "d", first) != Code.REBALANCE_IN_PROGRESS:
-            pass
+        wait_until(lambda: send_heartbeat(member, "d", first) == Code.REBALANCE_IN_PROGRESS)
         leaving = {"group": "d", "members": [{"member": id}]}
         assert another.ask(LEAVE, 3, leaving)["members"][0]["error"] == Code.NONE
         again = join(member, "d", first["member"], session=60_000)

@@ -58,7 +58,7 @@ def ask(routing, *topics):
     return MetadataRequests(routing, TopicList(routing)).metadata(request)
 
 
-@pytest.mark.medium
+@pytest.mark.virtual_time
 async def test_clients_wait_for_the_first_leader_and_then_for_its_address(monkeypatch):
     monkeypatch.setattr(routing, "_LEADER_SECONDS", 0.3)
     node = Leaderless()
@@ -116,6 +116,7 @@ async def test_a_node_that_has_moved_sends_no_client_to_addresses_of_before(cut_
     assert [each["port"] for each in (await ask(moved))["brokers"]] == [9092, 9093], "the log is behind"
 
 
+@pytest.mark.virtual_time
 async def test_after_a_move_clients_wait_until_the_others_have_announced_theirs(monkeypatch):
     monkeypatch.setattr(routing, "_MAX_ADDRESS_WAIT_SECONDS", 0.2)
     node = Leaderless(Broker(1, 7, "127.0.0.1", 1), Broker(2, 8, "127.0.0.1", 2))

@@ -10,6 +10,7 @@ from statemachines.topics.kafka import transaction_requests
 from tests.statemachines.topics.brokers import brokers
 from tests.statemachines.topics.raw_client import Connection
 from tests.statemachines.topics.record_batches import keyed
+from tests.support.polling import wait_until
 from tests.support.processes import raftlog
 
 pytestmark = pytest.mark.real
@@ -170,8 +171,7 @@ def test_an_abandoned_transaction_ends_by_its_timeout_or_by_an_operator(address)
         slow, hanging = Producer(connection, "slow", timeout_ms=1), Producer(connection, "hanging")
         slow.write()
         hanging.write()
-        while not slow.stable():
-            pass
+        wait_until(slow.stable)
         assert hanging.stable() == 0
         topics = [{"name": "hanging", "partitions": [0]}]
         connection.ask(ABORT, 1, {"markers": [{**hanging.claim, "topics": topics}]})
