@@ -180,7 +180,7 @@ class SimDisk(OperationFaults):
     async def read(self, name: str, offset: int, length: int) -> bytes:
         await self._simulate("read", length)
         self._check_exists(name)
-        return bytes(self.platter.names[name].cache[offset : offset + length])
+        return self.platter.names[name].read(offset, length)
 
     async def allocate(self, name: str, size: int, *, rarely_synced: bool = False) -> None:
         await self._simulate("allocate", size)

@@ -80,13 +80,17 @@ class Inode:
     Invariant: outside the sectors in `pending`, the cache equals the durable content.
     """
 
-    def __init__(self, content: bytes) -> None:
+    def __init__(self, content: bytes | bytearray) -> None:
         self.cache = bytearray(content)
         self.durable = bytearray(content)
         self.pending: dict[int, list[bytes]] = {}
         """By sector: the versions written since it was last durable, oldest first."""
         self.stuck: set[int] = set()
         """The sectors of a failed sync, which later syncs do not cover."""
+
+    def read(self, offset: int, length: int) -> bytes:
+        """Read from the page cache."""
+        return bytes(memoryview(self.cache)[offset : offset + length])
 
     def write(self, offset: int, content: bytes) -> None:
         """Write to the page cache, and record the new version of each sector touched."""
@@ -231,13 +235,13 @@ class DiskContents:
         return names
 
     def _state(self, names: dict[str, Inode], choices: dict[int, dict[int, bytes]]) -> "DiskContents":
-        files = {}
+        state = DiskContents()
         for name, inode in sorted(names.items()):
-            content = bytearray(inode.durable)
+            state.names[name] = Inode(inode.durable)
             for sector, version in choices.get(id(inode), {}).items():
-                content[sector * SECTOR : sector * SECTOR + len(version)] = version
-            files[name] = bytes(content)
-        return DiskContents(files)
+                state.replace(name, sector * SECTOR, version)
+        state.perform(NamesSynced())
+        return state
 
 
 def _subsets(size: int, random: Random, max_count: int) -> Iterator[tuple[bool, ...]]:

@@ -23,6 +23,7 @@ from raftlog.testing.loop import run
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.server import SimOptions, SimPorts, SimServer
 from statemachines.kv import KeyValue
+from tests.support.cluster import SEGMENT
 from tests.support.polling import until
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
@@ -55,6 +56,7 @@ class HealingCluster:
                 **{"name": host, "listen": Address(host, 1), "machine": Tally, "cluster": cluster, **options}
             )
             ports = SimPorts(self.network, host, disk)
+            ports.segment_size = SEGMENT
             server = SimServer(served, ports, clock=self.clock, on_event=partial(self._note, host))
             listens = asyncio.Event()
             self.lives[host] = asyncio.create_task(_live(server, listens))

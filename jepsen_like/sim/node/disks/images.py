@@ -41,7 +41,7 @@ class ReadOnlyDisk:
         return len(self._files[name].cache)
 
     async def read(self, name: str, offset: int, length: int) -> bytes:
-        return bytes(self._files[name].cache[offset : offset + length])
+        return self._files[name].read(offset, length)
 
 
 def _disk(platter: DiskContents) -> Disk:
