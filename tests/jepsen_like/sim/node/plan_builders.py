@@ -15,6 +15,8 @@ from raftlog.testing.network import NetworkConditions
 SECOND: Micros = 1_000_000
 START: Micros = 3 * SECOND
 """When the fault of a scene strikes: there is a leader, and clients are at work."""
+EARLY: Micros = SECOND
+"""The time of a fault that needs a leader and clients, but no long log."""
 
 
 def plan(
@@ -42,6 +44,11 @@ def plan(
         workload=Workload(clients=3, rate=10.0, keys=3, size=size),
         faults=faults,
     )
+
+
+def short_plan(*faults: AnyFault, span: Micros = EARLY + 3 * SECOND, size: int = 0) -> Plan:
+    """Return a calm plan for faults that strike at `EARLY`."""
+    return plan(*faults, span=span, size=size)
 
 
 @dataclass(frozen=True, slots=True)

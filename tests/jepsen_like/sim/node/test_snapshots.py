@@ -13,7 +13,7 @@ from jepsen_like.sim.node.disks.integrity import ExpectedDisk
 from jepsen_like.sim.plan import Plan, Snapshotting
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import KeyValue
-from tests.jepsen_like.sim.node.plan_builders import SECOND, START, RecordedRun, plan, run_recorded
+from tests.jepsen_like.sim.node.plan_builders import EARLY, SECOND, START, RecordedRun, plan, run_recorded
 from tests.support.seeds import few
 
 pytestmark = pytest.mark.slow
@@ -30,7 +30,8 @@ def counts(seen: RecordedRun, *events: str) -> list[int]:
 
 
 def test_logs_are_compacted_and_a_returning_node_fetches_a_snapshot() -> None:
-    seen = run_recorded(scene(Partition(at=START, sides=(("n3",), ("n1", "n2")), span=3 * SECOND)))
+    away = Partition(at=EARLY, sides=(("n3",), ("n1", "n2")), span=3 * SECOND)
+    seen = run_recorded(scene(away, span=5 * SECOND))
     taken, compacted, installed, pieces = counts(
         seen, "snapshot-taken", "log-compacted", "snapshot-installed", "snapshot-piece"
     )
@@ -55,14 +56,16 @@ def test_a_snapshot_transfer_survives_a_broken_connection() -> None:
 
 @pytest.mark.parametrize("how", few(["flip", "zero", "lose"], 1))
 def test_a_damaged_snapshot_is_replaced_by_the_one_before_and_the_log(how: str) -> None:
-    seen = run_recorded(scene(DamageSnapshot(at=START, node="n2", how=how, place=0.3, down=SECOND)))
+    seen = run_recorded(
+        scene(DamageSnapshot(at=START, node="n2", how=how, place=0.3, down=SECOND), span=5 * SECOND)
+    )
     assert counts(seen, "snapshot-replaced") == [1]
     assert seen.run.coverage["effect/damage-mended"] == 1
     assert not seen.simulation.world.disk_budget.destroyed
 
 
 def test_a_full_disk_only_delays_snapshots() -> None:
-    seen = run_recorded(scene(DiskFull(at=START, node="n1", span=3 * SECOND)))
+    seen = run_recorded(scene(DiskFull(at=EARLY, node="n1", span=3 * SECOND), span=5 * SECOND))
     assert seen.run.coverage["effect/snapshot-not-written"] >= 1
 
 

@@ -10,7 +10,7 @@ from jepsen_like.faults import AnyFault, Kill
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import Plan
 from statemachines.sql.dbapi import transaction
-from tests.jepsen_like.sim.node.plan_builders import SECOND, START, plan
+from tests.jepsen_like.sim.node.plan_builders import EARLY, SECOND, plan
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def test_a_commit_that_breaks_a_deferred_key_causes_no_conflict() -> None:
 
 
 def test_a_run_can_be_repeated_and_restores_the_globals_of_the_driver() -> None:
-    killed = with_bursts(Kill(at=START, nodes=("n1", "n2"), down=SECOND))
+    killed = replace(with_bursts(Kill(at=EARLY, nodes=("n1", "n2"), down=SECOND)), span=EARLY + 3 * SECOND)
     result = run(killed)
     assert result.outcome == "passed", result.problem
     assert run(killed) == result

@@ -40,7 +40,10 @@ def test_a_node_is_killed_and_takes_up_its_files_again(machine: MachineName) -> 
 @pytest.mark.parametrize("machine", MACHINES)
 def test_a_command_fails_on_one_node_and_another_on_all(machine: MachineName) -> None:
     seen = run_recorded(scene(machine, FailAlone(at=START, node="n2", how="file"), Poison(at=START + SECOND)))
-    assert (seen.run.coverage["effect/fenced"], len(seen.simulation.world.first.skipped)) == (1, 1)
+    world = seen.simulation.world
+    assert (seen.run.coverage["effect/fenced"], len(world.first.skipped)) == (1, 1)
+    assert [host.skipped for host in world.hosts] == [world.skipped] * 3
+    assert all("skipped" in host.drive.disk.platter.names for host in world.hosts)
 
 
 @pytest.mark.accept

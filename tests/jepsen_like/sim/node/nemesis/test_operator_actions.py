@@ -14,7 +14,6 @@ from jepsen_like.faults import (
     MemberChange,
     NewCluster,
     Partition,
-    Poison,
     Readdress,
     Transfer,
     Upgrade,
@@ -27,9 +26,12 @@ pytestmark = pytest.mark.slow
 
 
 def scene(
-    *faults: AnyFault, machine: MachineName = "key-value", last_release: tuple[str, ...] = ()
+    *faults: AnyFault,
+    machine: MachineName = "key-value",
+    last_release: tuple[str, ...] = (),
+    span: int = 6 * SECOND,
 ) -> RecordedRun:
-    made = plan(*faults, snapshot=Snapshotting(entries=10, keep=5))
+    made = plan(*faults, span=span, snapshot=Snapshotting(entries=10, keep=5))
     return run_recorded(msgspec.structs.replace(made, machine=machine, last_release=last_release))
 
 
@@ -82,7 +84,7 @@ def test_a_node_that_joins_with_a_release_that_the_group_has_left_is_upgraded_in
 def test_a_new_cluster_has_all_that_was_acknowledged(
     source: Literal["backup", "survivor"], machine: MachineName
 ) -> None:
-    seen = scene(NewCluster(at=START, source=source), machine=machine)
+    seen = scene(NewCluster(at=START, source=source), machine=machine, span=START + SECOND)
     assert seen.run.coverage[f"effect/new-cluster-from-{source}"] == 1
 
 
@@ -90,13 +92,6 @@ def test_a_backup_of_the_next_release_is_refused() -> None:
     upgrades = [Upgrade(at=START, node=name, down=100_000) for name in ("n1", "n2", "n3")]
     seen = scene(*upgrades, NewCluster(at=START + SECOND, source="backup"))
     assert seen.run.coverage["effect/next-release-needed"] == 1
-
-
-def test_a_skipped_command_is_in_the_directory_of_each_node() -> None:
-    seen = scene(Poison(at=START), machine="sql")
-    world = seen.simulation.world
-    assert [host.skipped for host in world.hosts] == [world.skipped] * 3
-    assert all("skipped" in host.drive.disk.platter.names for host in world.hosts)
 
 
 def test_later_seeds_have_operators_and_the_last_release() -> None:
