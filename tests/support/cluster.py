@@ -424,9 +424,9 @@ def kinds(results: Sequence[Result]) -> set[Kind]:
 def current_leader(world: SimulatedCluster) -> Host | None:
     """Return the host that leads in the highest term, or None if no node leads."""
     led = {
-        host.node.status().term: host
+        host.node.term(META_GROUP): host
         for host in world.hosts
-        if host.node is not None and host.node.status().role == "leader"
+        if host.node is not None and host.node.replica(META_GROUP).raft.leads
     }
     return led[max(led)] if led else None
 

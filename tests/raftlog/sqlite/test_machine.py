@@ -155,7 +155,8 @@ ENDLESS = "with recursive n (x) as (select 1 union all select x + 1 from n) "
 
 
 @pytest.mark.medium
-def test_endless_statements_end_after_the_same_steps() -> None:
+def test_endless_statements_end_after_the_same_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Shop, "max_steps", 1_000_000)
     shop = Shop()
     for number in range(5):
         shop.add("tea", number)

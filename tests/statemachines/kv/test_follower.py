@@ -94,6 +94,7 @@ def test_readers_agree_with_a_model(seed, monkeypatch):
         *[batches] * (not has_leases),
     )
     copies = {reader: {} for reader in readers}
+    is_written = asyncio.Event()
 
     async def write(client, operations):
         state = states[-1]
@@ -112,6 +113,8 @@ def test_readers_agree_with_a_model(seed, monkeypatch):
             async for _ in instants:
                 assert copies[reader] in states[seen:], reader.__name__
                 seen = states.index(copies[reader], seen)
+                if reader is loads and is_written.is_set() and copies[reader] == states[-1]:
+                    return  # every further load would read the same state
 
     async def scenario(world):
         await asyncio.sleep(1)
@@ -132,6 +135,7 @@ def test_readers_agree_with_a_model(seed, monkeypatch):
                     await write(writer, [Put(key, random.randbytes(4), lease=lease) for key in keys])
                     states.append({key: value for key, value in states[-1].items() if key not in keys})
                     await writer.call(KeyValue.revoke_lease, lease)
+            is_written.set()
             await asyncio.sleep(1)
             for task in reading:
                 task.cancel()

@@ -212,7 +212,8 @@ def test_a_transfer_by_priority_may_be_under_way_when_the_quiet_time_begins(
 
     async def equal_and_moving(world: World, hosts: Sequence[Host], group: int) -> None:
         await equal(world, hosts, group)
-        await until(lambda: moving or world.statuses(hosts)[0].leader is None, timeout=None, interval=0.0001)
+        core = hosts[0].core_of(group)
+        await until(lambda: moving or core.role.leader is None, timeout=None, interval=0.0001)
         moving.append(world.statuses(hosts)[0].term)
 
     monkeypatch.setattr(recovery, "_check_equal_states", equal_and_moving)

@@ -45,7 +45,7 @@ def everything_in(place) -> bytes:
 
 
 @pytest.mark.slow
-@cluster_test()
+@cluster_test(nodes=1)  # followers would only add eight minutes of heartbeats
 async def test_rules_keep_recent_moments_and_one_of_each_step(
     world: SimulatedCluster, tmp_path, monkeypatch
 ) -> None:
