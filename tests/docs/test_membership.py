@@ -22,7 +22,7 @@ def wait_for_voters(address: str, names: str) -> None:
         if [(each["node"], each["part"]) for each in members] == [(name, "voter") for name in names.split()]:
             return
         assert time.monotonic() < deadline, members
-        time.sleep(0.1)
+        time.sleep(0.5)
 
 
 @pytest.mark.real

@@ -36,6 +36,7 @@ class Cluster:
         authority.certify_client("ops", days=30)
         (folder / "access.toml").write_text('[admin]\nnames = ["ops", "n3"]\n')
         self.tls = TlsFiles(folder / "ca.pem", folder / "ops.pem", folder / "ops.key")
+        self._context = self.tls.client_context()  # a new context would need a new connection for each poll
 
     def _tls_flags(self, name):
         return [
@@ -56,9 +57,7 @@ class Cluster:
 
     async def get(self, n, path):
         try:
-            async with self._web.get(
-                f"https://{self._http[n]}{path}", ssl=self.tls.client_context()
-            ) as response:
+            async with self._web.get(f"https://{self._http[n]}{path}", ssl=self._context) as response:
                 return response.status, await response.text()
         except aiohttp.ClientError as error:
             return 0, str(error)
@@ -106,7 +105,8 @@ async def test_each_node_in_turn_is_wiped_as_soon_as_the_signal_allows(tmp_path,
             await client.call(KeyValue.increment, f"k{number % 500}")
             waits.append(time.monotonic() - began)
             acknowledged.append(number)
-            await asyncio.sleep(0.01)
+            # Fill the shards quickly, then leave the processors to the nodes that catch up.
+            await asyncio.sleep(0.25 if len(acknowledged) > 500 else 0)
 
     async with (
         sharded_cluster(tmp_path, shards) as cluster,

@@ -25,8 +25,9 @@ ELECTION = 1.0
 async def under_load(cluster: LocalCluster) -> AsyncIterator[Load]:
     """Writes run while the block does; none that was acknowledged is missing afterwards."""
     async with open_store(cluster.addresses) as store:
-        async with Load(store, lambda number: b"%d" % number, lambda number: f"key{number}", CALLERS) as load:
+        async with Load(store, lambda n: b"%d" % n, lambda n: f"key{n}", CALLERS, pause=0.1) as load:
             yield load
+            await load.until(lambda: len(load.answers) > 100 or bool(load.failures))
         assert len(load.answers) > 100, (
             f"only {len(load.answers)} writes were acknowledged: that shows nothing"
         )

@@ -103,6 +103,7 @@ async def stalled_disk(directory: Path, callers: int, seconds: float) -> None:
         async with asyncio.timeout(seconds + 4 * TIMEOUT), load:
             # As long as the stall lasts, which is the test's subject.
             await asyncio.sleep(seconds)
+            await nodes.wait_for_leader(above=term)  # on a busy host, the election can take longer
             await nodes.hosts[leader].tell(End(fault=stall))
         watching.cancel()
         outcomes = f"{len(load.answers)} ok, {load.failed} failed, {load.unknown} unknown"

@@ -10,8 +10,8 @@ import pytest
 from raftlog.admin import Operator
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.cli.app import run
-from tests.integration.processes.kv_processes import KeyValueProcesses, seeded_random
-from tests.integration.processes.load import Load
+from tests.integration.processes.kv_processes import TIMEOUT, KeyValueProcesses, seeded_random
+from tests.integration.processes.load import Load, missing
 from tests.integration.processes.store import open_store
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -53,8 +53,8 @@ def test_the_survivor_with_the_longest_log_has_all_acknowledged_writes(
         async with LocalCluster(tmp_path / "new") as restored:
             await restored.until_serving()
             async with open_store(restored.addresses) as store, Operator() as operator:
-                for key, value in promised.items():
-                    assert await store.get(key) == value, f"{key} was acknowledged"
+                async with asyncio.timeout(4 * TIMEOUT):
+                    assert await missing(store, promised) == [], "these keys were acknowledged"
                 await store.put("after", b"1")
                 status = await operator.status(restored.addresses[0])
                 assert f"{status.cluster_id:016x}" != lost, "the old members would accept it as theirs"

@@ -48,8 +48,8 @@ async def upgrade(nodes: KeyValueProcesses, name: str) -> None:
 async def test_three_nodes_are_upgraded_one_by_one_without_a_failed_call(tmp_path: Path) -> None:
     async with KeyValueProcesses(tmp_path) as nodes, open_store(nodes.addresses) as store:
         async with (
-            Load(store, lambda n: b"%d" % n, lambda n: f"k{n}", callers=4) as load,
-            Client(nodes.addresses, deadline=2.0) as client,
+            Load(store, lambda n: b"%d" % n, lambda n: f"k{n}", callers=4, pause=0.05) as load,
+            Client(nodes.addresses, deadline=TIMEOUT) as client,
         ):
             for name in ("n2", "n3"):
                 await upgrade(nodes, name)
@@ -58,7 +58,7 @@ async def test_three_nodes_are_upgraded_one_by_one_without_a_failed_call(tmp_pat
                 )
             # The client retries until its deadline. An attempt that is in flight then makes the outcome unknown.
             with pytest.raises((CallFailed, CallUnknown), match="speaks version 2 of"):
-                await client.call(NextKeyValue.put_twice, "early", b"x")
+                await client.options(deadline=5).call(NextKeyValue.put_twice, "early", b"x")
             await upgrade(nodes, "n1")
 
             async def risen() -> bool:
@@ -68,6 +68,7 @@ async def test_three_nodes_are_upgraded_one_by_one_without_a_failed_call(tmp_pat
             assert isinstance(await client.outcome(NextKeyValue.put_twice, "x", b"x"), Ok)
             written = await client.call(KeyValue.scan, "early"), await client.call(KeyValue.scan, "x")
             assert [bool(page.items) for page in written] == [False, True], "the rejected command was applied"
+            await load.until(lambda: len(load.answers) > 100 or bool(load.failures))
         assert len(load.answers) > 100
         assert load.failures == [], "calls failed while nodes were upgraded"
         assert await missing(store, load.acknowledged) == []

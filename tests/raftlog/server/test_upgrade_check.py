@@ -267,7 +267,7 @@ async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_
         gates[1].set()
         for server in servers:
             await until(partial(has_migrated, server), 60)
-            await until(lambda server=server: why_not_ready(server.status()) is None, 60)
+            await until(lambda server=server: why_not_ready(server.status()) is None, 60, interval=0.2)
             assert SourceStore(server.folder, new.Shop).previous_class() is None
 
 
@@ -299,7 +299,9 @@ async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: E
     new = shop(Change(sharded | ALLOWED["a removed attribute"].edits))
     async with AsyncExitStack() as stack:
         servers = await start_all(stack, tmp_path, ports[:2])
-        await until(lambda: all(why_not_ready(server.status()) is None for server in servers), 60)
+        await until(
+            lambda: all(why_not_ready(server.status()) is None for server in servers), 60, interval=0.2
+        )
         waiting = next(
             server for server in servers if "cannot be compared" in str(server.status().impairments)
         )
