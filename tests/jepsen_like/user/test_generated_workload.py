@@ -96,13 +96,13 @@ def test_the_default_seeds_do_not_depend_on_the_clock(monkeypatch: pytest.Monkey
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("workers", [1, 2])
-def test_the_default_budget_counts_events(workers: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_default_budget_counts_events(monkeypatch: pytest.MonkeyPatch) -> None:
     first = simulate(m.Till, put_one, seeds=2, span="1s", faults=(), another_process=False)
     monkeypatch.setattr(seeds, "DEFAULT_EVENT_BUDGET", first.runs[0].events + 1)
-    report = simulate(m.Till, put_one, span="1s", faults=(), another_process=False, workers=workers)
-    assert [run.trace for run in report.runs] == [run.trace for run in first.runs]
-    assert report.remarks[0].startswith("2 of 200 seeds were run within the default budget")
+    for workers in (1, 2):
+        report = simulate(m.Till, put_one, span="1s", faults=(), another_process=False, workers=workers)
+        assert [run.trace for run in report.runs] == [run.trace for run in first.runs]
+        assert report.remarks[0].startswith("2 of 200 seeds were run within the default budget")
 
 
 @pytest.mark.medium
