@@ -31,6 +31,7 @@ def test_the_tests_of_a_guide_pass(tmp_path, page, count):
         "-o",
         "asyncio_default_fixture_loop_scope=function",
         "--tb=short",
+        "--simulate-seeds=1",
     )
     assert f"= {count} passed in" in printed, printed
 

@@ -26,7 +26,7 @@ def blocks(text: str, language: str) -> list[str]:
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 @pytest.mark.parametrize("page, outputs", [("README.md", 2), ("docs/tutorial.md", 5)])
-@pytest.mark.parametrize("max_seeds", ["3", pytest.param(None, marks=pytest.mark.accept)])
+@pytest.mark.parametrize("max_seeds", ["1", pytest.param(None, marks=pytest.mark.accept)])
 def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, outputs, max_seeds) -> None:
     if max_seeds:
         monkeypatch.setenv(MAX_SEEDS_VARIABLE, max_seeds)

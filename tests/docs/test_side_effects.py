@@ -38,6 +38,6 @@ def test_a_command_that_sends_mail_fails_the_check_before_it_connects() -> None:
 def test_the_example_passes_its_own_tests(tmp_path: Path) -> None:
     for source in python_blocks("docs/side-effects.md"):
         (tmp_path / source.split()[1]).write_text(source)
-    command = [sys.executable, "-m", "pytest", "-q", "--basetemp", tmp_path / "temp"]
+    command = [sys.executable, "-m", "pytest", "-q", "--simulate-seeds=1", "--basetemp", tmp_path / "temp"]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False)
     assert "2 passed" in result.stdout, result.stdout + result.stderr

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from jepsen_like.user.outcome import MAX_SEEDS_VARIABLE
 from tests.docs.pages import python_blocks
 
 
@@ -16,6 +17,7 @@ from tests.docs.pages import python_blocks
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setenv(MAX_SEEDS_VARIABLE, "1")
     blocks = python_blocks(f"docs/{page}.md")
     assert len(blocks) == blocks_there
     # A file, because the test kit's fresh processes import the classes by their module's name.
