@@ -21,6 +21,7 @@ from types import ModuleType
 import xxhash
 
 _INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+_DEFINITION = re.compile(r"\n(?:class |def |async def |@)")
 _OWN_PACKAGES = ("raftlog", "jepsen_like")
 """These never count as the user's code, not even in a checkout: a test file imports the whole simulator."""
 
@@ -56,7 +57,12 @@ def digest_of(texts: Iterable[tuple[str, str]]) -> xxhash.xxh3_64:
 @cache
 def mentions(machine: type, words: re.Pattern[str]) -> bool:
     """Return whether the pattern occurs in the source of any user module that the state machine uses."""
-    return any(words.search(source) for _, source in sources(machine))
+    return any(_occurs_in(source, words) for _, source in sources(machine))
+
+
+@lru_cache(maxsize=512)
+def _occurs_in(source: str, words: re.Pattern[str]) -> bool:
+    return words.search(source) is not None
 
 
 def thread_locals(machine: type) -> list[threading.local]:
@@ -145,7 +151,7 @@ def _names_imported_by(module: ModuleType) -> list[str]:
     """
     imported = []
     with suppress(OSError, TypeError, SyntaxError, ImportError):
-        for statement in ast.parse(inspect.getsource(module)).body:
+        for statement in _parse_through_imports(inspect.getsource(module)).body:
             match statement:
                 case ast.Import(names=names):
                     imported += [alias.name for alias in names]
@@ -155,6 +161,14 @@ def _names_imported_by(module: ModuleType) -> list[str]:
                 case _:
                     pass
     return imported
+
+
+def _parse_through_imports(source: str) -> ast.Module:
+    """Parse a module up to the first definition after its last import. Parsing the rest would slow a node's start."""
+    if definition := _DEFINITION.search(source, max(0, source.rfind("import"))):
+        with suppress(SyntaxError):  # the match is in a string, or follows a decorator
+            return ast.parse(source[: definition.start()])
+    return ast.parse(source)
 
 
 def _is_users_module(module: ModuleType, packages: frozenset[str]) -> bool:
