@@ -30,6 +30,7 @@ from raftlog.checks.detectors.side_effects import (
     effect_of,
     is_user_code,
     package_of,
+    restore_profiler,
 )
 
 IMPORT_TIME_ADVICE = "every node reads its own; write the value in the class, or let a command set it"
@@ -97,7 +98,7 @@ class ImportWatch:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        sys.setprofile(self._previous_hook)
+        restore_profiler(self._previous_hook)
         sys.argv = self._arguments
 
     def _on_profile_event(self, frame: FrameType, event: str, arg: Any) -> None:

@@ -145,7 +145,8 @@ class EffectDetector:
         try:
             return work()
         finally:
-            sys.setprofile(previous_hook)
+            sys.setprofile(None)
+            restore_profiler(previous_hook)
             sys.argv = arguments
             if gc_was_enabled:
                 gc.enable()
@@ -155,6 +156,13 @@ class EffectDetector:
         if effect is not None and not _is_exempt(frame):
             self.effect = self.effect or _describe_place(frame, *effect)
             raise OutsideEffect(self.effect)
+
+
+def restore_profiler(profiler: Any) -> None:
+    """Reinstall what `sys.getprofile` returned. Under `cProfile` on Python 3.11, that is an object and no function."""
+    sys.setprofile(profiler if callable(profiler) else None)
+    if not callable(profiler) and hasattr(profiler, "enable"):
+        profiler.enable()
 
 
 def effect_of(frame: FrameType, event: str, arg: Any) -> tuple[str, str] | None:

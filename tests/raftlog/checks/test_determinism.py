@@ -1,5 +1,6 @@
 """`check_machine` reports machines that are not deterministic, and accepts those that are."""
 
+import cProfile
 import sys
 import time
 from collections.abc import Sequence
@@ -137,6 +138,15 @@ EFFECTS = [
 def test_effects_of_commands_are_found(deed: str, sentence: str) -> None:
     with pytest.raises(CheckFailed, match=rf"Worldly.do\('{deed}'\) \(command 0\): .*{sentence}"):
         check_machine(m.Worldly, [encode_call(m.Worldly.do, deed)], hash_seeds=())
+
+
+def test_cprofile_goes_on_after_a_command() -> None:
+    def afterwards(): ...
+
+    with cProfile.Profile() as profile:
+        EffectDetector().run(int)
+        afterwards()
+    assert afterwards.__code__ in [entry.code for entry in profile.getstats()]
 
 
 def test_an_effect_is_prevented_and_profiling_goes_on() -> None:
