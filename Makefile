@@ -45,9 +45,9 @@ PYTEST := $(RUN) -m pytest -p tests.tooling.suites --maxprocesses 8 --dist works
 test: $(STAMP) ## the quick tests (ARGS="tests/raftlog/core -k vote" runs what it names, slow ones too)
 	@$(PYTEST) -n $(PROCESSORS) $(or $(ARGS),--suite quick)
 
-# One worker more than there are processors: tests of real nodes wait for elections now and then.
+# More workers than processors: tests of real nodes wait for elections now and then.
 test-slow: $(STAMP) ## the tests that `make test` leaves out because they take long
-	@$(PYTEST) -n $$(($(PROCESSORS) + 1)) --suite slow --file-times="$(or $(FILE_TIMES),/dev/null)" $(ARGS)
+	@$(PYTEST) -n $$(($(PROCESSORS) + 2)) --suite slow --file-times="$(or $(FILE_TIMES),/dev/null)" $(ARGS)
 
 test-times: $(STAMP) ## measure the tests, and choose those that `make test` runs
 	@$(PYTEST) -n $(PROCESSORS) --suite measure

@@ -87,7 +87,7 @@ def pytest_collection():
         gc.enable()
 
 
-_COLLECTION_SECONDS, _COLLECTION_BYTES = 20, 512 << 20
+_COLLECTION_SECONDS, _COLLECTION_BYTES = 120, 512 << 20
 """The processor time, or the growth of memory, after which a full garbage collection is due."""
 _collection_due = 0.0, 0
 

@@ -105,7 +105,7 @@ class NodeProcesses:
                     for s in found
                 ):
                     return found
-                await asyncio.sleep(0.1)
+                await asyncio.sleep(0.25)
 
 
 async def run(*words: object) -> str:
@@ -119,7 +119,7 @@ async def write(client: Client, acknowledged: set[int], call: Callable[[Client, 
         with suppress(CallFailed, CallUnknown):
             await call(client, number)
             acknowledged.add(number)
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(0.2)
 
 
 async def assert_kept(address: str, acknowledged: list[set[int]]) -> None:

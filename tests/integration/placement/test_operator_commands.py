@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
@@ -11,7 +10,6 @@ from raftlog import shard_of_key
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import initialise
 from raftlog.client.cluster_file import reserve_ports
-from raftlog.core.settings import Settings
 from raftlog.server import Address, Server
 from tests.support.polling import until
 from tests.support.processes import raftlog
@@ -27,7 +25,7 @@ async def running(folder, addresses):
     async with AsyncExitStack() as stack, Operator() as operator:
         servers = [
             await stack.enter_async_context(
-                Server(options(folder / f"n{number}", listen=Address.parse(address), settings=Settings()))
+                Server(options(folder / f"n{number}", listen=Address.parse(address)))
             )
             for number, address in enumerate(addresses, start=1)
         ]
@@ -38,14 +36,9 @@ async def running(folder, addresses):
 
 
 async def output_of(*words):
-    """Return a command's JSON. An election on a slow host may fail the command, so it is repeated."""
-
-    async def attempt():
-        result = await asyncio.to_thread(raftlog, *words, "--json")
-        sys.stderr.write(result.err)
-        return result.code == 0 and json.loads(result.out)
-
-    return await until(attempt, 60, what=f"{words} to succeed", interval=0.5)
+    result = await asyncio.to_thread(raftlog, *words, "--json")
+    assert result.code == 0, result
+    return json.loads(result.out)
 
 
 async def error_of(*words):

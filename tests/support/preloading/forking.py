@@ -8,6 +8,7 @@ it uses only the standard library.
 import itertools
 import json
 import os
+import re
 import resource
 import signal
 import socket
@@ -35,6 +36,7 @@ IMPORTS = {
     "raftlog.checks.subprocess_replay": _USERS_TEST,
     "raftlog.upgrade.process_comparison": (),
     "raftlog.archive.reading.comparison": (),
+    "statemachines.topics.compaction": (),
     "raftlog.node.replay": ("raftlog.node.replay.worker", "statemachines.kv"),
 }
 """The programs that start as forks, each with the further modules that it usually imports."""
@@ -44,7 +46,7 @@ _RANDOM_SEEDS = 3
 """Forks share their parent's hash seed, which would hide a divergence. So consecutive forks get different parents."""
 _FIXED_LIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_FSIZE)
 _STARTUP_VARIABLES = ("PYTHON", "LD_", "MALLOC_", "LANG", "LC_")
-_APPLIED_VARIABLES = ("PYTHONPATH", "PYTHONSAFEPATH", "PYTHONHASHSEED")
+_APPLIED_VARIABLES = ("PYTHONPATH", "PYTHONSAFEPATH", "PYTHONHASHSEED", "PYTHONDONTWRITEBYTECODE")
 _UNSUPPORTED = ("executable", "preexec_fn", "pass_fds", "shell", "gid", "gids", "uid", "start_new_session")
 _PIPES = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
 
@@ -142,8 +144,8 @@ def _program_of(words):
     match words:
         case ["-m", module, *_]:
             return module
-        case ["-c", code]:
-            return code.removeprefix("from ").removesuffix(" import main; main()")
+        case ["-c", code] if call := re.fullmatch(r"from (\S+) import (\w+); \2\(\)", code):
+            return call[1]
         case [script, *_] if os.path.dirname(script) == os.path.dirname(sys.executable):
             return os.path.basename(script)
     return None

@@ -136,6 +136,7 @@ def run(request):
         resource.setrlimit(kind, limit)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.path[:] = dict.fromkeys([*request["path"], *sys.path])
+    sys.dont_write_bytecode = bool(os.environ.get("PYTHONDONTWRITEBYTECODE"))
     sys.orig_argv = request["command"]
     forking.install(request["folder"])
     gc.enable()
