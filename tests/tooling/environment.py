@@ -84,9 +84,12 @@ def works() -> bool:
 def install(*, with_tools: bool) -> None:
     """Recreate the environment if it is broken, and install this checkout, optionally with the pinned tools."""
     started = time.monotonic()
+    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
     if not works():
         print("Making .venv with Python %d.%d.%d ..." % sys.version_info[:3], flush=True)
         subprocess.run([sys.executable, "-m", "venv", "--clear", VENV], check=True)
+        # The pip that comes with Python 3.11 works too, but takes over twice as long.
+        subprocess.run([*pip, "pip>=25.1"], check=False)
     if with_tools:
         print(
             "Installing raftlog and its development tools into .venv; the first time takes a minute or two."
@@ -94,7 +97,6 @@ def install(*, with_tools: bool) -> None:
     else:
         print("Installing raftlog and its dependencies into .venv.")
     project = ".[dev]" if with_tools else "."
-    pip = [PYTHON, "-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
     if with_tools:
         pip.append("--no-compile")  # most of their modules are never imported
     # The newest releases of some dependencies have no wheel for Intel Macs, and building them needs Rust.

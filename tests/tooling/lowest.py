@@ -34,7 +34,7 @@ def requirements() -> list[str]:
 def main() -> int:
     """Install the lowest versions, run the demo and the tests, and return the exit code."""
     python = PLACE / "bin" / "python"
-    subprocess.run([sys.executable, "-m", "venv", "--clear", PLACE], check=True)
+    subprocess.run([sys.executable, "-m", "venv", "--clear", "--upgrade-deps", PLACE], check=True)
     subprocess.run(pip_install(python, ROOT, *requirements()), cwd=ROOT, check=True)
     job = subprocess.run([python, "-m", "raftlog", "demo"], cwd=ROOT, check=False).returncode
     chosen = ["-n", "auto", "--maxprocesses", "8", "-m", "not slow and not accept", *TESTS]
