@@ -135,6 +135,7 @@ EFFECTS = [
 
 
 @pytest.mark.parametrize("deed, sentence", EFFECTS)
+@pytest.mark.new_interpreters  # the replaced step of `Popen` would count as the user's code
 def test_effects_of_commands_are_found(deed: str, sentence: str) -> None:
     with pytest.raises(CheckFailed, match=rf"Worldly.do\('{deed}'\) \(command 0\): .*{sentence}"):
         check_machine(m.Worldly, [encode_call(m.Worldly.do, deed)], hash_seeds=())

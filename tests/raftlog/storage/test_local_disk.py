@@ -157,6 +157,7 @@ def test_a_path_that_is_not_a_directory_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.linux
 async def test_more_files_than_are_kept_open(tmp_path: Path) -> None:
+    open_before = len(os.listdir("/proc/self/fd"))
     disk = LocalDisk(tmp_path)
     names = [f"f{n:03}" for n in range(80)]
     for name in names:
@@ -164,7 +165,7 @@ async def test_more_files_than_are_kept_open(tmp_path: Path) -> None:
         await disk.write_and_sync(name, 0, [name.encode()])
     for name in names + names[::-1]:
         assert await disk.read(name, 0, 4) == name.encode()
-    assert len(os.listdir("/proc/self/fd")) < 120
+    assert len(os.listdir("/proc/self/fd")) - open_before < 20
     await disk.close()
 
 

@@ -30,18 +30,20 @@ def preloading():
             os.environ[_FOLDER_VARIABLE] = stack.enter_context(_running_parents())
             stack.callback(os.environ.pop, _FOLDER_VARIABLE)
         forking.install(os.environ[_FOLDER_VARIABLE])
-        stack.callback(setattr, forking, "folder", None)
+        stack.callback(forking.install, None)
         yield
 
 
 @contextmanager
 def new_interpreters():
     """Start programs as usual during the block."""
-    folder, forking.folder = forking.folder, None
+    if folder := forking.folder:
+        forking.install(None)
     try:
         yield
     finally:
-        forking.folder = folder
+        if folder:
+            forking.install(folder)
 
 
 def shell_path():

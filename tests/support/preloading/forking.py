@@ -60,9 +60,11 @@ _waitpid = os.waitpid
 
 
 def install(socket_folder):
+    """Start programs as forks from now on, or with None as usual. Earlier forks can still be waited for."""
     global folder  # noqa: PLW0603
     folder = socket_folder
-    subprocess.Popen._execute_child, subprocess.Popen._internal_poll, os.waitpid = _start, _poll, _wait
+    subprocess.Popen._execute_child = _start if folder else _execute_child
+    subprocess.Popen._internal_poll, os.waitpid = _poll, _wait
 
 
 def startup_variables(environment):
@@ -88,7 +90,7 @@ def surroundings(environment):
 def _start(popen, *arguments):
     names = _execute_child.__code__.co_varnames[1:]
     call = dict(zip(names, arguments, strict=False))
-    if folder and isinstance(call["args"], list | tuple) and not any(map(call.get, _UNSUPPORTED)):
+    if isinstance(call["args"], list | tuple) and not any(map(call.get, _UNSUPPORTED)):
         ends = call["p2cread"], call["c2pwrite"], call["errwrite"]
         streams = [own if given == -1 else given for own, given in enumerate(ends)]
         group = os.getpgrp() if call["process_group"] == -1 else call["process_group"]
