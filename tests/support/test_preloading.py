@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -57,3 +58,24 @@ def test_a_shell_gets_the_output_and_exit_code_of_a_fork(tmp_path):
     )
     assert (done.returncode, done.stdout.split()[0]) == (7, "typed")
     assert "parents.py" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "source, is_usable",
+    [
+        ("", True),
+        ("import warnings; warnings.warn('w')", False),
+        ("print('x' * 70_000)", False),
+        ("exit('why')", False),
+    ],
+)
+def test_a_parent_forks_only_if_its_imports_are_silent(tmp_path, source, is_usable):
+    (tmp_path / "program.py").write_text(source)
+    trial = "import forking, parents; forking.IMPORTS['program'] = (); exit(10 + parents._preloads_silently('program'))"
+    done = subprocess.run(
+        [sys.executable, "-c", trial],
+        cwd=Path(preloading.__file__).parent,
+        env={"PYTHONPATH": str(tmp_path), "PYTHONHASHSEED": "0"},
+        check=False,
+    )
+    assert done.returncode == 10 + is_usable

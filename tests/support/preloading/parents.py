@@ -13,10 +13,12 @@ import os
 import resource
 import runpy
 import select
+import shutil
 import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 import types
 from contextlib import suppress
@@ -41,6 +43,7 @@ def dispatch(listener):
             if (key := tuple(request["parent"])) not in parents:
                 parents[key] = _start_parent(*key[:2])
             socket.send_fds(parents[key][0], [b"."], [caller.fileno()])
+    shutil.rmtree(os.path.dirname(listener.getsockname()))  # pytest was killed
 
 
 def _start_parent(program, hash_seed):
@@ -59,21 +62,29 @@ def _start_parent(program, hash_seed):
 
 def serve(dispatcher, program):
     """Import the program, and fork for each request. Return the request in the program's process."""
-    try:
-        _preload(program)
-        failure = None
-    except Exception as error:  # noqa: BLE001 - each fork raises it, where the test shows it
-        failure = error
+    is_usable = _preloads_silently(program)
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     while descriptors := socket.recv_fds(dispatcher, 1, 1)[1]:
         with socket.socket(fileno=descriptors[0]) as caller:
             if not os.fork():
                 dispatcher.close()
-                request = _monitor(caller)
-                if failure:
-                    raise failure
-                return request
+                return _monitor(caller, is_usable)
     os._exit(0)
+
+
+def _preloads_silently(program):
+    """Return False if an import prints, warns or fails. Only a new interpreter would show that to a test."""
+    with tempfile.TemporaryFile() as output:
+        os.dup2(output.fileno(), 1)
+        os.dup2(output.fileno(), 2)
+    tempfile.tempdir = None  # each fork has its own TMPDIR
+    try:
+        _preload(program)
+    except BaseException:  # noqa: BLE001
+        return False
+    sys.stdout.flush()
+    sys.stderr.flush()
+    return not os.fstat(1).st_size
 
 
 def _preload(program):
@@ -90,12 +101,12 @@ def _preload(program):
     gc.freeze()
 
 
-def _monitor(caller):
+def _monitor(caller, is_usable):
     """Fork, and return the request in the fork. The monitor reports the fork's id and exit status, and exits."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     message, streams, *_ = socket.recv_fds(caller, _MAX_REQUEST, 3)
     request = json.loads(message)
-    if any(map(_shadows_a_module, request["path"])):
+    if not is_usable or any(map(_shadows_a_module, request["path"])):
         caller.send(_DECLINED)
         os._exit(0)
     if not (pid := os.fork()):
