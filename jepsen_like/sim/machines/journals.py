@@ -1,6 +1,6 @@
 """The state machine that the simulator splits: a list of values for each key, in which every repetition shows."""
 
-from jepsen_like.sim.machines.kv_v1 import raise_local_error
+from jepsen_like.sim.machines.kv_v1 import DIVISION_ERRORS, raise_local_error
 from raftlog import Context, Event, Machine, command, query
 from raftlog.machine.division import Owns
 
@@ -66,7 +66,7 @@ class Journals(Machine, emits=[Appended]):
         self.holders = {key: holder for key, holder in self.holders.items() if holder != session}
 
     def keep_keys(self, owns: Owns) -> None:
-        raise_local_error()
+        raise_local_error(DIVISION_ERRORS)
         self.journals = {key: values for key, values in self.journals.items() if owns(key)}
         self.holders = {key: holder for key, holder in self.holders.items() if owns(key)}
 

@@ -17,6 +17,8 @@ from statemachines.kv import KeyValue
 
 Way: TypeAlias = Literal["value", "by-hand", "file", "recursion", "exit", "memory"]
 """A way for a command to fail identically on all replicas. `memory` stops every replica."""
+DIVISION_ERRORS: ContextVar[list[Exception]] = ContextVar("division_errors")
+"""The exceptions that upcoming divisions of a state raise on the current host. No command may raise them."""
 LOCAL_ERRORS: ContextVar[list[Exception]] = ContextVar("trouble")
 """A stack of errors that upcoming commands raise on the current host only."""
 LOCAL_ERROR_TEXT = "no other host has this trouble"
@@ -95,9 +97,9 @@ class Store(KeyValue):
                 raise MemoryError("no node has so much")
 
 
-def raise_local_error() -> None:
+def raise_local_error(injected: ContextVar[list[Exception]] = LOCAL_ERRORS) -> None:
     """Raise the next error that was injected for the current host, if any."""
-    if errors := LOCAL_ERRORS.get([]):
+    if errors := injected.get([]):
         raise errors.pop()
 
 

@@ -65,6 +65,7 @@ class Hardware:
         )
         self.local_errors: list[Exception] = []
         """Exceptions that upcoming commands raise on this host only."""
+        self.division_errors: list[Exception] = []
 
     @property
     def integrity(self) -> DiskIntegrity:

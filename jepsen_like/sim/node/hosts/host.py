@@ -6,7 +6,7 @@ from contextvars import Context
 from functools import partial
 from typing import NamedTuple
 
-from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
+from jepsen_like.sim.machines.kv_v1 import DIVISION_ERRORS, LOCAL_ERRORS
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
@@ -127,6 +127,7 @@ class Host(Hardware):
         """Return a context for a task that runs on this host."""
         context = self.context.loop.context_of(self.name)
         context.run(LOCAL_ERRORS.set, self.local_errors)
+        context.run(DIVISION_ERRORS.set, self.division_errors)
         return context
 
     # -- ends

@@ -80,6 +80,7 @@ class Nemesis:
         for host in self.world.hosts:
             host.drive.disk.clear_failures()
             host.local_errors.clear()
+            host.division_errors.clear()
             host.disarm()
 
     async def wait(self) -> None:

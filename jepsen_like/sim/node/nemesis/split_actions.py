@@ -144,7 +144,7 @@ class SplitOperator:
                 self.restore_points.append(world.loop.micros)
             case "division-fails":
                 for host in victims:
-                    host.local_errors.append(ValueError("this host cannot divide the state"))
+                    host.division_errors.append(ValueError("this host cannot divide the state"))
             case "lost-responses":
                 clients = tuple(f"c{number + 1}" for number in range(world.plan.workload.clients))
                 self._inject(faults.OneWay(at=0, origins=world.plan.names, targets=clients, span=span))

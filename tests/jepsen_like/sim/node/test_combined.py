@@ -5,8 +5,10 @@ from dataclasses import replace
 from itertools import combinations
 
 import pytest
+from msgspec import structs
 from rich.console import Console
 
+from jepsen_like.faults import AtSplitStep
 from jepsen_like.report import feature_pairs
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan, decode, encode
@@ -103,3 +105,13 @@ def test_a_workload_finds_a_bug_in_its_feature(monkeypatch, feature, oracle, own
     monkeypatch.setattr(owner, method, broken)
     result = run(plan_with(feature))
     assert result.oracle == oracle, result.problem
+
+
+@pytest.mark.slow
+def test_an_error_for_a_division_fails_no_command_of_another_state_machine() -> None:
+    plan = plan_with("splits", "spreading")
+    fault = AtSplitStep(at=0, step="begun", occurrence=1, how="division-fails", victims="followers", span=1)
+    others = [each for each in plan.faults if not isinstance(each, AtSplitStep)]
+    result = run(structs.replace(plan, faults=(fault, *others)))
+    assert result.outcome == "passed", result.problem
+    assert result.coverage["event/split-cancelled"]
