@@ -360,7 +360,7 @@ class OperatorService:
         progress = node.snapshot_soon(group, covers)
         newest = node.snapshot_to_copy(group)
         if progress.writing:
-            _check_disk(node, group)
+            _check_disk(node)
         return SnapshotProgress(
             covers=covers,
             newest=None if newest is None else taken_snapshot(newest),
@@ -402,7 +402,7 @@ class OperatorService:
         if replica.apply_queue.stopped:
             raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
         if schedule.is_writing_checkpoint(id):
-            _check_disk(node, group)
+            _check_disk(node)
             return CheckpointProgress(writing=True, written=schedule.progress.written)
         if last.id < id or replica.applied < last.entry:
             return CheckpointProgress()
@@ -522,11 +522,12 @@ def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -
         raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
 
 
-def _check_disk(node: Node, group: GroupId) -> None:
+def _check_disk(node: Node) -> None:
     """Raise `CallRefused` if the disk hangs."""
     # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
-    writing_since = node.replica(group).raft.state.disk.writing_since
-    if writing_since is not None and node.clock.monotonic() - writing_since >= _HUNG_DISK_TIMEOUT:
+    # The snapshot's own group may be idle, but all groups share the disk.
+    starts = (node.replica(group).raft.state.disk.writing_since for group in node.groups())
+    if any(start is not None and node.clock.monotonic() - start >= _HUNG_DISK_TIMEOUT for start in starts):
         reason = f"its disk has not completed a write for {_HUNG_DISK_TIMEOUT / 1e6:g} s: use another node"
         raise CallRefused(Code.UNAVAILABLE, reason)
 

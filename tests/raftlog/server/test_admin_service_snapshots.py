@@ -22,6 +22,7 @@ from tests.support.cluster import (
     wait_for_equal_states,
 )
 from tests.support.scenarios import simulated
+from tests.support.tally import Tally
 
 NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=1 << 60)
 
@@ -185,3 +186,21 @@ async def test_a_node_whose_disk_hangs_sends_the_caller_to_another_node(world: S
     finally:
         host.disk.release()
     assert rejection.value.code == Code.UNAVAILABLE
+
+
+@snapshot_test(seed=11)
+async def test_a_hanging_write_of_another_group_sends_the_caller_away_too(world: SimulatedCluster) -> None:
+    host = follower_of(world)
+    await asyncio.sleep(3)
+    await leader_of(world).node.machines.add("idle", "tests.support.tally:Tally", Tally)
+    await asyncio.sleep(10)
+    host.disk.hold("sync")
+    await add(world, 1)
+    try:
+        assert not (await request_snapshot(host, group=1)).done
+        await asyncio.sleep(21)
+        assert host.node.replica(1).raft.state.disk.writing_since is None
+        with pytest.raises(CallRefused, match="use another node"):
+            await request_snapshot(host, group=1)
+    finally:
+        host.disk.release()
