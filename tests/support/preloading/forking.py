@@ -154,9 +154,9 @@ def _program_of(words):
 
 
 def _wait(pid, options):
-    if pid not in _connections:
+    if (fork := _connections.get(pid)) is None:
         return _waitpid(pid, options)
-    connection, lock = _connections[pid]
+    connection, lock = fork
     may_block = not options & os.WNOHANG
     if not lock.acquire(may_block):  # asyncio waits in a thread, and polls before it sends a signal
         return 0, 0
