@@ -297,6 +297,11 @@ class Raft:
         self._advance_clock(now)
         self.state.disk.room = room
 
+    def probe_disk(self, now: Micros) -> None:
+        """Write the hard state again, so that a hanging disk is noticed although the group is idle."""
+        self._advance_clock(now)
+        self.state.disk.probe(now)
+
     @property
     def _rewritten_from(self) -> Index | None:
         """The lowest index that an incomplete or unsubmitted write will replace or add, if any."""

@@ -15,6 +15,10 @@ from raftlog.util.log_events import LogEvent
 
 FULL_HANG_TIMEOUTS = 10
 """Election timeouts after which an operation on a full disk hangs. Allocations and removals take longer than writes."""
+HUNG_TIMEOUT: Micros = 20_000_000
+"""How long a write must hang before the callers that wait for a snapshot are sent to another node."""
+_PROBE_INTERVAL: Micros = 10_000_000
+"""How often the disk is probed while a caller waits for a snapshot."""
 
 
 class MonitoredReplica(Protocol):
@@ -48,6 +52,8 @@ class DiskMonitor:
         self._full = self._slow = self._searching = False
         self._search_step_at: Micros = 0
         """When the current step of `_find_space` began."""
+        self._polled_at: Micros = 0
+        self._probe_at: Micros = 0
 
     def check_disk(self, now: Micros) -> None:
         """Check the disk, report its free space to the cores, and log changes."""
@@ -94,6 +100,22 @@ class DiskMonitor:
         if self._searching and (self._context.clock.monotonic() - self._search_step_at) / 1e6 > limit:
             return True
         return is_stalled and self._context.writer.seconds_since_attempt > limit
+
+    def poll_hung(self, group: GroupId) -> bool:
+        """Return whether the disk has hung for `HUNG_TIMEOUT`. Call this regularly while a group writes a snapshot.
+
+        Only the log's writes are timed, because a worker process may write the snapshot. An idle log is probed.
+        """
+        now = self._context.clock.monotonic()
+        if now - self._polled_at > _PROBE_INTERVAL:  # a new wait, which usually ends before the first probe
+            self._probe_at = now + _PROBE_INTERVAL
+        elif now >= self._probe_at:
+            self._probe_at = now + _PROBE_INTERVAL
+            self._replicas[group].raft.probe_disk(now)
+            self._context.schedule_full_run()
+        self._polled_at = now
+        starts = (replica.raft.state.disk.writing_since for replica in self._replicas.values())
+        return self.hangs and any(start is not None and now - start >= HUNG_TIMEOUT for start in starts)
 
     @property
     def slow(self) -> bool:

@@ -53,6 +53,7 @@ from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import why_not_shardable
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
+from raftlog.node.disk_health import HUNG_TIMEOUT
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
 from raftlog.node.placement.status import PlacementStatus
@@ -73,8 +74,6 @@ MAX_CHANGES = 64
 """Max membership changes in one request. All of them go into a single log entry."""
 _MAX_NAME_LENGTH = 256
 """Max characters of a member's name or address, or of a `module:Class` spec."""
-_HUNG_DISK_TIMEOUT = 20_000_000
-"""Microseconds after which an unfinished disk write counts as hung."""
 
 
 class AlreadyInitialised(Exception):
@@ -360,7 +359,7 @@ class OperatorService:
         progress = node.snapshot_soon(group, covers)
         newest = node.snapshot_to_copy(group)
         if progress.writing:
-            _check_disk(node)
+            _check_disk(node, group)
         return SnapshotProgress(
             covers=covers,
             newest=None if newest is None else taken_snapshot(newest),
@@ -402,7 +401,7 @@ class OperatorService:
         if replica.apply_queue.stopped:
             raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
         if schedule.is_writing_checkpoint(id):
-            _check_disk(node)
+            _check_disk(node, group)
             return CheckpointProgress(writing=True, written=schedule.progress.written)
         if last.id < id or replica.applied < last.entry:
             return CheckpointProgress()
@@ -522,13 +521,11 @@ def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -
         raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
 
 
-def _check_disk(node: Node) -> None:
+def _check_disk(node: Node, group: GroupId) -> None:
     """Raise `CallRefused` if the disk hangs."""
     # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
-    # The snapshot's own group may be idle, but all groups share the disk.
-    starts = (node.replica(group).raft.state.disk.writing_since for group in node.groups())
-    if any(start is not None and node.clock.monotonic() - start >= _HUNG_DISK_TIMEOUT for start in starts):
-        reason = f"its disk has not completed a write for {_HUNG_DISK_TIMEOUT / 1e6:g} s: use another node"
+    if node.disk.poll_hung(group):
+        reason = f"its disk has not completed a write for {HUNG_TIMEOUT / 1e6:g} s: use another node"
         raise CallRefused(Code.UNAVAILABLE, reason)
 
 

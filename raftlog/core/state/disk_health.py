@@ -54,8 +54,13 @@ class DiskHealth:
             self.lagging = True
 
     def probe_if_lagging(self, now: Micros) -> None:
-        """Request a write, at most once per election timeout, to learn whether an idle disk is still slow."""
-        if self.lagging and self.writing_since is None and not self.full and now >= self._next_probe:
+        """Request a write to learn whether an idle disk is still slow."""
+        if self.lagging:
+            self.probe(now)
+
+    def probe(self, now: Micros) -> None:
+        """Request a write that only measures the disk's latency, at most once per election timeout."""
+        if self.writing_since is None and not self.full and now >= self._next_probe:
             self.wants_probe, self._next_probe = True, now + self._settings.election_timeout
 
     def has_room(self, entries: Sequence[Entry]) -> bool:

@@ -204,3 +204,19 @@ async def test_a_hanging_write_of_another_group_sends_the_caller_away_too(world:
             await request_snapshot(host, group=1)
     finally:
         host.disk.release()
+
+
+@snapshot_test(seed=11)
+async def test_a_disk_that_hangs_under_an_idle_log_sends_the_caller_away_too(world: SimulatedCluster) -> None:
+    host = follower_of(world)
+    await add(world, 1)
+    await wait_for_equal_states(world)
+    await asyncio.sleep(3)
+    host.disk.hold("sync")
+    try:
+        assert host.node.replica(META_GROUP).raft.state.disk.writing_since is None
+        with pytest.raises(CallRefused, match="use another node"):
+            async with asyncio.timeout(40):
+                await take_snapshot(host)
+    finally:
+        host.disk.release()
