@@ -87,7 +87,7 @@ from raftlog.machine.shard_key import ANY_SHARD, NotShardable, has_shard_tag, sh
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.undo import Undo
-from raftlog.transport import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
+from raftlog.util import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
 from raftlog.util.aliases import keep_old_paths
 from raftlog.util.fsync import sync_file
 from raftlog.util.lazy_import import lazy_getattr

@@ -41,10 +41,10 @@ from raftlog.transport.client.frames import Routing
 from raftlog.transport.client.link import AddressChecker, Dialer, Link, LinkBroken
 from raftlog.transport.client.optional_tls import OptionalTlsDialer
 from raftlog.transport.client.relay import RelayDialer
-from raftlog.transport.fork_safety import check_same_process, fork_count, forks, grpc_works
 from raftlog.transport.tls import CA_VARIABLE, TlsFiles
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
+from raftlog.util.fork_safety import check_same_process, fork_count, forks, grpc_works
 from raftlog.util.worker import refuse_if_importing
 
 ENTERED_TWICE = "a client is entered once at a time: leave it first, or make another"

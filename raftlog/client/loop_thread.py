@@ -19,7 +19,7 @@ from typing import Any, Generic, TypeVar
 
 from raftlog.client.client import ENTERED_TWICE, Client
 from raftlog.transport.client.link import Dialer
-from raftlog.transport.fork_safety import check_same_process, fork_count
+from raftlog.util.fork_safety import check_same_process, fork_count
 from raftlog.util.native_threads import make_flag, start_thread, uses_green_threads
 from raftlog.util.worker import refuse_if_importing
 

@@ -53,9 +53,9 @@ from raftlog.transport.client.frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
-from raftlog.transport.fork_safety import check_same_process, fork_count
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
+from raftlog.util.fork_safety import check_same_process, fork_count
 
 _POLL_SECONDS = 0.1
 _LOOKUP_RETRY_SECONDS = 0.5

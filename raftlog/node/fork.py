@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NoReturn, Protocol
 
-from raftlog.transport.fork_safety import fork_without_clients
+from raftlog.util.fork_safety import fork_without_clients
 from raftlog.util.process_limits import descriptor_bound
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.text import describe_error

@@ -6,8 +6,7 @@
 - `direct`: TCP connections that take over the frames of gRPC streams.
 - `struct_codec`: conversion between structs and protobuf messages.
 - `tls`, `tls_credentials`, `tls_reload`, `tls_grpc`: TLS credentials, and reloading them without a restart.
-- `grpc_options`, `grpc_errors`, `fork_safety`: gRPC's channel options, its errors, and the processes that cannot
-  use it.
+- `grpc_options`, `grpc_errors`: gRPC's channel options and errors.
 
 `raftlog.testing` has in-memory implementations that run over a simulated network.
 """

@@ -4,6 +4,7 @@
 - `text`, `file_watcher`, `fsync`: reading text files, detecting file changes, durable syncs.
 - `stray_files`: folder listings without the files that other programs leave behind.
 - `event_loop`, `native_threads`, `worker`: asyncio helpers, OS threads under gevent, worker processes.
+- `fork_safety`: the processes that cannot use gRPC, such as forks of a process that does.
 - `process_limits`: the limits on memory and open files, and stacks that are large enough for SQLite's recursion.
 - `startup`: the check of the operating system, and SIGTERM for a container's first process.
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.

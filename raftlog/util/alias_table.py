@@ -520,7 +520,6 @@ FORMER_PATHS = {
         raftlog.transport.relay raftlog.transport.relay.dialer raftlog.transport.relay.stream
     """,
     "raftlog.transport.client.relay_process": "raftlog.transport.relay.process",
-    "raftlog.transport.fork_safety": "raftlog.transport.forks",
     "raftlog.transport.grpc_errors": "raftlog.transport.grpc.errors",
     "raftlog.transport.grpc_options": "raftlog.transport.grpc.options",
     "raftlog.transport.peer": "raftlog.transport.grpc raftlog.transport.nodes",
@@ -562,6 +561,7 @@ FORMER_PATHS = {
         raftlog.failpoints raftlog.failpoints.failpoints raftlog.failpoints.points raftlog.failpoints.rules
     """,
     "raftlog.util.file_watcher": "raftlog.transport.watched_files",
+    "raftlog.util.fork_safety": "raftlog.transport.fork_safety raftlog.transport.forks",
     "raftlog.util.fsync": "raftlog.syncs",
     "raftlog.util.lazy_import": "raftlog.on_demand",
     "raftlog.util.native_threads": "raftlog.transport.real_threads",
@@ -1035,7 +1035,6 @@ FORMER_NAMES = {
     "raftlog.transport.backoff": "FIRST_DELAY=INITIAL_DELAY LONGEST_DELAY=MAX_DELAY",
     "raftlog.transport.client.consistency": "Promise=LevelKind",
     "raftlog.transport.client.grpc_link": "CallFailed=UnaryCallFailed",
-    "raftlog.transport.fork_safety": "FORKED_BESIDE_GRPC=FORKED_WHILE_GRPC_RAN",
     "raftlog.transport.grpc_errors": "keep_cancellation=raise_if_cancelled plain_text=simplify_details",
     "raftlog.transport.peer.bulk": "NotThere=SnapshotNotFound",
     "raftlog.transport.peer.codec": "decode_fetched=decode_fetch_reply encode_fetched=encode_fetch_reply",
@@ -1063,6 +1062,7 @@ FORMER_NAMES = {
         KeptClass=StoredClass KeptCode=SourceStore KeptModule=StoredModule load_kept=load_stored_class
         read_kept=read_stored_sources
     """,
+    "raftlog.util.fork_safety": "FORKED_BESIDE_GRPC=FORKED_WHILE_GRPC_RAN",
     "raftlog.util.lazy_import": "hidden=hide_package on_demand=lazy_getattr",
     "raftlog.util.native_threads": "threads_are_replaced=uses_green_threads",
     "raftlog.util.resource_errors": "shortage=describe_shortage",

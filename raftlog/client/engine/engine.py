@@ -52,8 +52,8 @@ from raftlog.transport.client.frames import (
     encode_rows,
 )
 from raftlog.transport.client.link import Dialer
-from raftlog.transport.fork_safety import check_same_process, fork_count
 from raftlog.transport.struct_codec import BadFrame
+from raftlog.util.fork_safety import check_same_process, fork_count
 
 _QUEUED = CallState.QUEUED
 _running_loop = asyncio._get_running_loop

@@ -16,7 +16,6 @@ from raftlog.transport import direct
 from raftlog.transport.address import check_ports
 from raftlog.transport.client.link import BlockingLink, Link, LinkBroken, LinkDenied, LinkFull, Purpose
 from raftlog.transport.client.socket_link import SocketLink
-from raftlog.transport.fork_safety import check_grpc
 from raftlog.transport.grpc_errors import (
     DENIED,
     GRPC_FAILURES,
@@ -28,6 +27,7 @@ from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
 from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
+from raftlog.util.fork_safety import check_grpc
 from raftlog.util.picklable_error import Portable
 
 SERVICE = "/raftlog.pb.Log/"

@@ -17,6 +17,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, BinaryIO, Self, TypeVar, cast
 
+from raftlog.util.fork_safety import fork_without_clients
 from raftlog.util.worker.process import WorkerEnded, read_frame, write_frame
 
 T = TypeVar("T")
@@ -65,7 +66,7 @@ class Fork:
 
     def __enter__(self) -> Self:
         self._socket, child_socket = socket.socketpair()
-        with warnings.catch_warnings():
+        with fork_without_clients(), warnings.catch_warnings():
             # Python warns that other threads do not survive a fork. The child needs none of them.
             warnings.simplefilter("ignore", DeprecationWarning)
             self._process = os.fork()

@@ -45,16 +45,16 @@ class _ForkTracker:
         self.count = 0
         self.broken = False
         self.skip_preparation = False
-        """Whether the next child will use neither clients nor gRPC, so that the fork needs no preparation."""
+        """Whether the next child does not need gRPC, so that the fork needs no preparation."""
         self._pid = os.getpid()
         self._running: bool | None = None
         """Whether gRPC is running during the current fork. None if unknown: uWSGI, for example, skips the hook."""
 
     def before(self) -> None:
         """Try to let gRPC shut down before a fork, and record whether it is still running."""
-        if not self.skip_preparation and not _TASKS.is_dir():
+        if self.skip_preparation or not _TASKS.is_dir():
             return
-        self._running = not self.skip_preparation and _grpc_is_running()
+        self._running = _grpc_is_running()
         if not self._running or self.broken:
             return
         # Closed clients keep gRPC running until they are garbage collected. If all clients are closed, gRPC's
@@ -103,7 +103,10 @@ os.register_at_fork(
 
 @contextmanager
 def fork_without_clients() -> Iterator[None]:
-    """Skip the gRPC shutdown for forks inside this block, whose children must not use clients or gRPC."""
+    """Skip the gRPC shutdown for forks inside this block. It takes a full garbage collection and up to half a second.
+
+    The children count as unable to use gRPC, so a client that they open after all connects through a relay.
+    """
     forks.skip_preparation = True
     try:
         yield
