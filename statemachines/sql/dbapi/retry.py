@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from random import Random
+from random import SystemRandom
 from typing import Any, TypeVar
 
 from statemachines.sql.dbapi.errors import Conflict
@@ -11,7 +11,8 @@ T = TypeVar("T")
 
 _INITIAL_BACKOFF = 0.005
 _MAX_BACKOFF = 0.5
-_RANDOM = Random()
+_RANDOM = SystemRandom()
+"""Without a state that forked workers would share: equal pauses would make them conflict again."""
 
 
 def run_transaction(begin: Callable[[], Any], work: Callable[[Any], T], *, attempts: int = 20) -> T:
