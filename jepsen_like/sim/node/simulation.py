@@ -7,6 +7,7 @@ checks disks, states and client histories.
 import asyncio
 import gc
 import os
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from functools import partial
@@ -78,8 +79,24 @@ def run(plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | No
         result = run(swarm.draw(7, "node"))
         assert result.outcome == "passed", result.problem
     """
-    gc.collect()  # otherwise this run would freeze and keep the previous run's reference cycles
+    _garbage.collect_if_grown()  # otherwise this run would freeze and keep earlier runs' reference cycles
     return Simulation(plan, watch=watch, workload=workload).run()
+
+
+class _Garbage:
+    """Spaces out full garbage collections. In a large process, such as pytest's, each takes longer than a short run."""
+
+    def __init__(self) -> None:
+        self._max_blocks = 0
+
+    def collect_if_grown(self) -> None:
+        """Collect if the heap has grown by a quarter since the last collection."""
+        if sys.getallocatedblocks() >= self._max_blocks:
+            gc.collect()
+            self._max_blocks = sys.getallocatedblocks() * 5 // 4
+
+
+_garbage = _Garbage()
 
 
 class Simulation:
