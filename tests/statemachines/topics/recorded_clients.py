@@ -50,7 +50,8 @@ def confluent_producer(brokers):
 
 @contextmanager
 def python_producer(brokers):
-    options = {"request_timeout_ms": 3000, "max_block_ms": SECONDS * 1000}
+    # It picks a broker at random, and waits for a paused broker until its whole bootstrap times out.
+    options = {"request_timeout_ms": 3000, "max_block_ms": SECONDS * 1000, "bootstrap_timeout_ms": 3000}
     producer = kafka.KafkaProducer(bootstrap_servers=brokers, transactional_id="python", **options)
 
     def append(partition, value):
