@@ -53,7 +53,8 @@ def test_machines_whose_commands_never_end_hold_up_no_other(address):
     async def call():
         async with Client([address], deadline=2) as brief, Client([address], deadline=60) as patient:
             for name in "ab":
-                assert await patient.machine(name).call(Spinning.add) == 1
+                # This opens the session, so that the next command is sent at once.
+                assert await brief.machine(name).options(deadline=60).call(Spinning.add) == 1
                 with pytest.raises(CallUnknown):
                     await brief.machine(name).call(Spinning.spin)
             return [await patient.machine("c").call(Spinning.add) for _ in range(3)]

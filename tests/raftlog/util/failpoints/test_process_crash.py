@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.cli.exit_codes import Exit
 from tests.raftlog.admin.backup.samples import write
 from tests.support.processes import RunningNode, initialise_cluster, process, raftlog, running_node
 
@@ -20,8 +21,10 @@ def put_until_it_dies(server: RunningNode) -> list[str]:
         done = raftlog("kv", "put", f"k{number}", "v", "--node", address(server), "--timeout", "2")
         if done.code == 0:
             kept.append(f"k{number}")
-        elif server.process.poll() is not None:  # on a busy host, a write to a live node can time out too
+        elif server.process.poll() is not None:
             return kept
+        else:  # on a busy host, a write to a live node can time out too
+            assert done.code in (Exit.UNKNOWN, Exit.UNREACHABLE) or "within 2 s" in done.err, done.err
     raise AssertionError("fifty writes, and it never came by the failpoint")
 
 
