@@ -8,7 +8,7 @@ import signal
 import sys
 import time
 from collections import Counter
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from importlib import import_module
 from itertools import chain
 from pathlib import Path
@@ -109,6 +109,23 @@ def _collect_garbage() -> None:
         _collection_due = time.process_time() + _COLLECTION_SECONDS, resident_bytes() + _COLLECTION_BYTES
     gc.collect(1)
     gc.freeze()  # again for each test, because a simulation ends by unfreezing
+
+
+_HAS_FAILED = pytest.StashKey[bool]()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item):
+    """Delete the log segments of a test that has passed. They have 16 MiB each, and 18 GiB in the slow suite."""
+    report = yield
+    item.stash[_HAS_FAILED] = item.stash.get(_HAS_FAILED, False) or report.failed
+    # The folder stays. Otherwise the next test would get the same path, and what Python has cached for that path.
+    folder = getattr(item, "funcargs", {}).get("tmp_path")
+    if report.when == "teardown" and folder and not item.stash[_HAS_FAILED]:
+        with suppress(OSError):
+            for segment in list(folder.rglob("*.seg")):
+                segment.unlink()
+    return report
 
 
 def pytest_sessionfinish() -> None:
