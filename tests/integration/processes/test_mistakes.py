@@ -137,10 +137,10 @@ def store_next_record(brokers, client, topic, careful):
 
 
 def test_an_offset_is_committed_after_the_work(app, other, name, careful):
-    producer = Producer(brokers := {"bootstrap.servers": ",".join(app.front_ends)})
-    for value in (b"first", b"second"):
-        producer.produce(name, value, partition=0)
-    producer.flush(60)
+    with Producer(brokers := {"bootstrap.servers": ",".join(app.front_ends)}) as producer:
+        for value in (b"first", b"second"):
+            producer.produce(name, value, partition=0)
+        producer.flush(60)
     with app.client(deadline=2) as client, app.lose_request(KeyValue.put), suppress(CallUnknown):
         store_next_record(brokers, client, name, careful)
     store_next_record(brokers, other, name, careful)  # the program starts again
