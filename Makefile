@@ -53,7 +53,7 @@ test-times: $(STAMP) ## measure the tests, and choose those that `make test` run
 	@$(PYTEST) -n $(PROCESSORS) --suite measure
 
 test-lowest: $(STAMP) ## the demonstration and some tests with the oldest dependencies that pyproject.toml allows
-	@$(RUN) tests/tooling/lowest.py
+	@$(RUN) tests/tooling/lowest.py $(PYTHON)
 
 test-pythons: $(STAMP) ## the demonstration and some tests on each other Python that is claimed (ARGS=3.13)
 	@$(RUN) tests/tooling/pythons.py $(ARGS)

@@ -1,4 +1,7 @@
-"""Tests raftlog with the lowest version of each dependency and extra that pyproject.toml allows."""
+"""Tests raftlog with the lowest version of each dependency and extra that pyproject.toml allows.
+
+The argument names the interpreter for the tests.
+"""
 
 import subprocess
 import sys
@@ -20,6 +23,10 @@ TESTS = (
     "tests/raftlog/server/http",
     "tests/statemachines/sql/django/test_operations.py",
     "tests/statemachines/sql/test_sqlalchemy_dialect.py",
+    # CI runs the other suites on conda-forge's Python, which has a newer SQLite and lacks some calls of Linux.
+    "tests/raftlog/sqlite",
+    "tests/raftlog/util/worker",
+    "tests/statemachines/topics/test_machine.py",
     *EXTRAS_TESTS,
 )
 
@@ -31,10 +38,10 @@ def requirements() -> list[str]:
     return [each.replace(">=", "==") for each in project["dependencies"] + extras()] + tools
 
 
-def main() -> int:
+def main(interpreter: str) -> int:
     """Install the lowest versions, run the demo and the tests, and return the exit code."""
     python = PLACE / "bin" / "python"
-    subprocess.run([sys.executable, "-m", "venv", "--clear", "--upgrade-deps", PLACE], check=True)
+    subprocess.run([interpreter, "-m", "venv", "--clear", "--without-pip", PLACE], check=True)
     subprocess.run(pip_install(python, ROOT, *requirements()), cwd=ROOT, check=True)
     job = subprocess.run([python, "-m", "raftlog", "demo"], cwd=ROOT, check=False).returncode
     chosen = ["-n", "auto", "--maxprocesses", "8", "-m", "not slow and not accept", *TESTS]
@@ -42,4 +49,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1]))

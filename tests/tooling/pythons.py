@@ -14,6 +14,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "pythons"
+PIP = (sys.executable, "-m", "pip", "--quiet")
+"""The running environment's pip. Installing pip into each environment would take longer than most of their tests."""
 EXTRAS_TESTS = (
     "tests/raftlog/archive/files/test_store_bucket_quirks.py",
     "tests/raftlog/archive/writing/test_snapshots_key_change.py",
@@ -73,11 +75,8 @@ def claimed() -> list[str]:
 def find_python(version: str) -> str | None:
     """Return an interpreter of this version from PATH, or install one with micromamba. Return None if both fail."""
     found = shutil.which(f"python{version}")
-    if (
-        found
-        and subprocess.run([found, "-c", "import ensurepip"], capture_output=True, check=False).returncode
-        == 0
-    ):
+    # pyenv has a command for each installed version, which fails unless that version is selected.
+    if found and subprocess.run([found, "--version"], capture_output=True, check=False).returncode == 0:
         return found
     if shutil.which("micromamba") is None:
         return None
@@ -88,10 +87,19 @@ def find_python(version: str) -> str | None:
 
 def pip_install(python: Path, *requirements: str | Path) -> list[str | Path]:
     """Return the command that installs into an environment. Most modules are never imported, so none is compiled."""
-    return [python, "-m", "pip", "install", "--quiet", "--no-compile", *requirements]
+    return [*PIP, "--python", python, "install", "--no-compile", *requirements]
 
 
-def passes(interpreter: str, version: str, tests: tuple[str, ...], marks: str) -> bool:
+def build_wheel() -> Path:
+    """Build the package once for all versions."""
+    folder = PLACE / "wheel"
+    shutil.rmtree(folder, ignore_errors=True)
+    subprocess.run([*PIP, "wheel", "--no-deps", "--wheel-dir", folder, ROOT], check=True)
+    (wheel,) = folder.iterdir()
+    return wheel
+
+
+def passes(interpreter: str, version: str, wheel: Path, tests: tuple[str, ...], marks: str) -> bool:
     """Install the package in a new environment, and return whether `raftlog docs`, the demo and the tests succeed."""
     folder = PLACE / version
     python, raftlog = folder / "bin" / "python", folder / "bin" / "raftlog"
@@ -104,8 +112,8 @@ def passes(interpreter: str, version: str, tests: tuple[str, ...], marks: str) -
         tools = [unpinned.get(package_of(each), each) for each in tools if not each.startswith(UNUSED_TOOLS)]
         pytest += ["-n", "auto", "--maxprocesses", "8"]
     steps = (
-        ([interpreter, "-m", "venv", "--clear", folder], ROOT),
-        (pip_install(python, "."), ROOT),
+        ([interpreter, "-m", "venv", "--clear", "--without-pip", folder], ROOT),
+        (pip_install(python, wheel), ROOT),
         ([raftlog, "docs", "installing#python"], folder),
         ([raftlog, "demo"], folder),
         (pip_install(python, *tools), ROOT),
@@ -119,12 +127,12 @@ def main(versions: list[str]) -> int:
     failure.
     """
     own = f"{sys.version_info.major}.{sys.version_info.minor}"
-    results = {}
+    results, wheel = {}, build_wheel()
     for version in versions or [each for each in claimed() if each != own]:
         if interpreter := find_python(version):
             tests = TESTS if versions or version == claimed()[-1] else FEW_TESTS
             marks = "not slow and not accept" + " and not medium" * (tests == TESTS and not versions)
-            results[version] = "ok" if passes(interpreter, version, tests, marks) else "FAILED"
+            results[version] = "ok" if passes(interpreter, version, wheel, tests, marks) else "FAILED"
         else:
             results[version] = f"not tested: install python{version}, or micromamba"
     print("\n".join(f"Python {version}: {result}" for version, result in results.items()))

@@ -19,6 +19,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import types
 from contextlib import suppress
@@ -119,7 +120,7 @@ def _monitor(caller, is_usable):
     try:
         for stream in streams:
             os.close(stream)
-        if caller not in select.select([caller, os.pidfd_open(pid)], [], [])[0]:
+        if caller not in select.select([caller, _closed_at_exit(pid)], [], [])[0]:
             # The fork stays a zombie until the caller has waited for it, as a child would.
             end = os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
             caller.send(b"%d" % (end.si_status << 8 if end.si_code == os.CLD_EXITED else end.si_status))
@@ -129,6 +130,18 @@ def _monitor(caller, is_usable):
             os.kill(pid, signal.SIGKILL)
     finally:
         os._exit(0)
+
+
+def _closed_at_exit(pid):
+    """Return a pipe that ends when a child exits. Not every build of Python has `os.pidfd_open`."""
+    source, target = os.pipe()
+
+    def wait():
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+        os.close(target)
+
+    threading.Thread(target=wait, daemon=True).start()
+    return source
 
 
 def _shadows_a_module(folder):
