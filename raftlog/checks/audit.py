@@ -29,6 +29,7 @@ from raftlog.checks.replay import (
     compact_result,
     encoded_state,
     outcome_of,
+    state_hash,
     stepped_factory,
     users_machine,
 )
@@ -119,8 +120,6 @@ class Audit:
         self._skip_restored = skip_restored
         self._timeout = longest
         self._hashes = StateHashes()
-        self._hash_before: int | None = None
-        """The hash of the state before the current command; None if it was not computed."""
         self._log: Sequence[Entry] = ()
         self._view: tuple[object, bytes] | None = None
         """The view that `capture` returned before the current entry, and its serialized form at that time."""
@@ -161,7 +160,6 @@ class Audit:
             return self.defect
         # One replica applies the whole log. A second is restored from its snapshots, less often as the state grows.
         original = self._applier(self._check_command)
-        self._hash_before = self._hashes.hash(original.machine)
         self._check_queries(original)  # before a comparison of replicas runs the queries
         restored = None if self._skip_restored else self._restored(original)
         for entry in log:
@@ -229,8 +227,8 @@ class Audit:
         """Apply an entry to the original and the restored replica, and compare their results, effects and states."""
         begins_child = entry.group != original.group
         results = original.apply(entry)
-        if begins_child:  # the split has changed the state without a command
-            self._hash_before, self._view = self._hashes.hash(original.machine), None
+        if begins_child:  # the split has replaced the state
+            self._view = None
         self.digests.append(original.digest)
         if original.timer_changes:
             self.changed_timers.add(entry.index)
@@ -284,12 +282,14 @@ class Audit:
 
     def _check_queries(self, original: Applier) -> None:
         """Run all queries, and check that their results match their annotations and that the state is unchanged."""
+        was_hashed = not self.steps or self.steps[-1].state is not None
+        before = self._hash_before(original.machine) if self._queries and was_hashed else None
         for query in self._queries:
             result, name = original.query(query), original.machine.method_of(query)
             self._check_result(
                 users_machine(original), query, result, name, partial(_place_in_query, original, query)
             )
-            if self._hash_before is not None and self._hashes.hash(original.machine) != self._hash_before:
+            if before is not None and self._hashes.hash(original.machine) != before:
                 place = self.causes.mutating_line(query, original.applied.index)
                 where = f", in {place}" if place else ""
                 self._report("query", f"{name} is a query and changed the state{where}: make it a command")
@@ -386,6 +386,7 @@ class Audit:
         if self.defect is not None:  # skip the remaining commands: nothing would block their side effects
             return Result(Kind.FAULT, b"")
         command_text = f"{call_text(machine, body)} ({self._place(context.index, context.ordinal)})"
+        before = self._hash_before(machine) if self._hashes.every == 1 else None
         # Run the command with side effects blocked and under a time limit.
         detector = EffectDetector()
         result, error = outcome_of(lambda: run_limited(lambda: detector.run(run), self._timeout))
@@ -399,8 +400,8 @@ class Audit:
         # Report an undeclared exception, and say whether the command had already changed the state.
         state = self._state_hash(machine, command_text, context)
         this_call = SeenCall(body, at=(context.index, context.ordinal))
+        changed = None not in (state, before) and state != before
         if error is not None and not self._allow_faults:
-            changed = None not in (state, self._hash_before) and state != self._hash_before
             if isinstance(error, OverflowError) and "serialize" in str(error):
                 place = self._location(context, location_of_return)
                 reason = (
@@ -410,20 +411,18 @@ class Audit:
                 reason = f"raised {describe_fault(error, changed=changed)}"
             self._report("fault", f"{command_text} {reason}", error, changed_state=changed, after=this_call)
         # A declared error promises clients that nothing happened.
-        if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and None not in (state, self._hash_before):
-            if state != self._hash_before:
-                raised = result_text(machine, body, compact_result(result))
-                self._report(
-                    "rollback",
-                    f"{command_text} changed the state and then raised"
-                    f" {raised}{self._location(context, location_of_declared)}:"
-                    " a declared error means that nothing happened, so raise it before changing anything",
-                )
+        if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and changed:
+            raised = result_text(machine, body, compact_result(result))
+            self._report(
+                "rollback",
+                f"{command_text} changed the state and then raised"
+                f" {raised}{self._location(context, location_of_declared)}:"
+                " a declared error means that nothing happened, so raise it before changing anything",
+            )
         # Check the result and the user's invariant, then record the command for the comparison with other replicas.
         self._check_result(
             machine, body, result, command_text, lambda: self._location(context, location_of_return)
         )
-        self._hash_before = state
         if self._invariant is not None and (problem := self._invariant(machine)):
             self._report("invariant", f"after {command_text}: {problem}", after=this_call)
         self.steps.append(Step(context.index, context.ordinal, body, compact_result(result), state))
@@ -469,6 +468,15 @@ class Audit:
         position = context.index, context.ordinal
         location = observe_command(self._make, self._log, *position, self._probes, find)
         return f", in {location}" if location else ""
+
+    def _hash_before(self, machine: StateMachine) -> int | None:
+        """Return the hash of the state before a call. None if it cannot be serialized, which other steps report.
+
+        The previous command's hash would not do: `session_ended` and other hooks change the state between commands.
+        """
+        with suppress(Exception):
+            return state_hash(machine)
+        return None
 
     def _state_hash(self, machine: StateMachine, command_text: str, context: Context) -> int | None:
         """Return the hash of the state, or None if no hash is due. Report a state that cannot be serialized."""

@@ -202,6 +202,11 @@ def encoded_state(machine: StateMachine) -> bytes:
     return b"".join(machine.write(machine.capture()))
 
 
+def state_hash(machine: StateMachine) -> int:
+    """Return the hash that `StateHashes.hash` returns, without charging a budget."""
+    return xxhash.xxh3_64_intdigest(encoded_state(machine))
+
+
 class StateHashes(msgspec.Struct):
     """Hashes a state as often as `HASHED_BYTES` allows: after every command, then every second, every fourth, ..."""
 

@@ -6,13 +6,16 @@ from typing import Any
 
 import pytest
 
-from raftlog import Machine, encode_call
+from raftlog import Context, Machine, command, encode_call, query
 from raftlog.checks.audit import Audit
 from raftlog.checks.replay import StateHashes
 from raftlog.checks.subprocess_replay import ReplayProcess
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.sessions import Sessions
+from raftlog.machine.state_machine import SESSIONS
 from statemachines.counter import Counter
 from tests.raftlog.checks import careless as m
-from tests.support.logs import Log, sessionless
+from tests.support.logs import Log, open_session, sessionless
 
 ADD = encode_call(Counter.add, 1)
 
@@ -53,6 +56,31 @@ def test_a_nondeterministic_command_is_not_reported_as_a_snapshot_bug() -> None:
     message = audit_message(m.Alternates, [encode_call(m.Alternates.call)])
     assert message.startswith("determinism: Alternates.call() (entry 1, command 0) returns 1, but 0"), message
     assert "on another replica with the same state: Alternates.call (careless.py, line " in message
+
+
+class Departures(Machine):
+    count: int = 0
+
+    def session_ended(self, session: int, context: Context) -> None:
+        self.count += 1
+
+    @command(errors=[m.Refused])
+    def reject(self) -> None:
+        raise m.Refused
+
+    @query
+    def read(self) -> int:
+        return self.count
+
+
+@pytest.mark.parametrize("queries", [[], [encode_call(Departures.read)]], ids=["command", "query"])
+def test_a_change_by_the_end_of_a_session_is_not_blamed_on_the_next_call(queries) -> None:
+    log, applier = Log(), Applier(Departures)
+    close = sessionless(encode_call(Sessions.close, open_session(log, applier)), machine=SESSIONS)
+    applier.apply(log.entry(close))
+    log.entry(sessionless(encode_call(Departures.reject)))
+    assert applier.machine.count == 1
+    assert Audit(Departures, queries=queries).run(log.entries) is None
 
 
 def test_a_large_state_is_hashed_less_and_less_often() -> None:
