@@ -250,7 +250,9 @@ def _find_nondeterminism(simulation: UserSimulation, audits: Sequence[Audit], ru
     if type(simulation) is UserSimulation and _rerun_differs(
         simulation.given_plan, simulation.user_workload.code, run
     ):
-        return Violation("determinism", f"repeating the same seed gave a different run: {GENERAL_ADVICE}")
+        first_failure = f"the first run failed with {with_meaning(run.oracle, run.problem)}"
+        problem = f"repeating the same seed gave a different run: {GENERAL_ADVICE} ({first_failure})"
+        return Violation("determinism", problem)
     return None
 
 

@@ -93,10 +93,23 @@ def run_limited(work: Callable[[], T], seconds: float = TIMEOUT_SECONDS) -> T:
     """
     if threading.current_thread() is not threading.main_thread():
         return work()
-    previous_handler = signal.signal(signal.SIGPROF, _interrupt)
+    interruption: CallInterrupted | None = None
+
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        nonlocal interruption
+        interruption = CallInterrupted()
+        raise interruption
+
+    previous_handler = signal.signal(signal.SIGPROF, interrupt)
     signal.setitimer(signal.ITIMER_PROF, seconds)
     try:
-        return work()
+        try:
+            return work()
+        finally:
+            # The work may have swallowed the exception: SQLite turns one in a callback into an error of the statement.
+            # That result would look like a divergence from the replicas that were not interrupted.
+            if interruption is not None:
+                raise interruption
     except StepLimitReached:
         raise TooManySteps("reached the step limit") from None
     except CallInterrupted as interrupted:
@@ -132,7 +145,3 @@ def location_of_work(run: Callable[[], object]) -> str:
         signal.setitimer(signal.ITIMER_PROF, 0)
         signal.signal(signal.SIGPROF, previous_handler)
     return "".join(str(place) for place, _ in nanos_by_line.most_common(1))
-
-
-def _interrupt(number: int, frame: FrameType | None) -> None:
-    raise CallInterrupted

@@ -17,7 +17,7 @@ from raftlog.util.process_limits import raise_file_limit
 from statemachines.kv import KeyValue
 from statemachines.kv.watch import Watch
 from tests.support.polling import until
-from tests.support.processes import process
+from tests.support.processes import TIMEOUT, process
 
 pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.linux]
 
@@ -91,7 +91,7 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
             f"--dir={cluster.directory}",
         )
         assert (added := await asyncio.to_thread(process, *add)).code == 0, added.err
-        writer = await stack.enter_async_context(Client(cluster.addresses, deadline=120))
+        writer = await stack.enter_async_context(Client(cluster.addresses, deadline=TIMEOUT))
         session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0), timeout=aiohttp.ClientTimeout()
         )
@@ -112,7 +112,7 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
 
         async def deliver(what: str) -> None:
             began = time.monotonic()
-            await until(have_all, 240, interval=0.05, what=what)
+            await until(have_all, TIMEOUT, interval=0.05, what=what)
             report(f"{what}: {time.monotonic() - began:.1f} s")
 
         await write(1)
@@ -121,7 +121,7 @@ async def test_every_watch_gets_every_change_once_although_a_node_is_killed(
         clients = [writer]
         if through == "many clients":
             clients = [
-                await stack.enter_async_context(Client(cluster.addresses, deadline=120))
+                await stack.enter_async_context(Client(cluster.addresses, deadline=TIMEOUT))
                 for _ in range(CLIENTS)
             ]
         try:

@@ -55,7 +55,12 @@ def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> 
         pytest.param(20, "30s", marks=pytest.mark.accept),
     ],
 )
-def test_replicas_agree_under_faults(seeds: int | list[int], span: str) -> None:
+def test_replicas_agree_under_faults(
+    seeds: int | list[int], span: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # An endless insert calls Python for each row's default, which takes seconds while side effects are traced.
+    monkeypatch.setattr("jepsen_like.user.monitored_machine.MAX_CALL_SECONDS", 60.0)
+
     async def workload(client, random):
         if not client.shared:
             client.shared["begun"] = True
