@@ -153,7 +153,8 @@ class Target:
         await self.until_serving()
         node = self.server.node
         async with self.server.client() as client:
-            await client.machine("kv").call(KeyValue.set_store_quota, None)  # a request may have set one
+            # Requests may have set a quota, and split the store.
+            await client.machine("kv").call_all_shards(KeyValue.set_store_quota, None)
             await client.machine("kv").call(KeyValue.put, "verdict", b"alive")
             assert (await client.machine("kv").call(KeyValue.get, "verdict")).value == b"alive"
         probe = Command(0, 0, 0, SESSIONS, 1, Sessions.expire.call.encode())
