@@ -65,18 +65,19 @@ class RecordRequests:
         Batches enter the log in the order in which their requests start. `in_order` is the connection's lock.
         """
         parts = [(topic["name"], part) for topic in request["topics"] for part in topic["partitions"]]
-        if self._node.attached_groups:
-            # Waiting for the home must not hold up other connections.
-            async with in_order:
-                await self._route(request, parts)
-                await self._propose(parts)
-        else:
-            await self._propose(parts)
         try:
+            if self._node.attached_groups:
+                # Waiting for the home must not hold up other connections.
+                async with in_order:
+                    await self._route(request, parts)
+                    await self._propose(parts)
+            else:
+                await self._propose(parts)
             return await by_partition(request["topics"], self._appended)
-        except asyncio.CancelledError:  # the client has left, and Python would warn of each unawaited result
+        except BaseException:  # the connection ends, and Python would warn of each unawaited result
             for _, part in parts:
-                part["offset"].close()
+                if "offset" in part:
+                    part["offset"].close()
             raise
 
     def expire_report(self) -> None:

@@ -1,6 +1,7 @@
 """Produce, Fetch, ListOffsets and DeleteRecords answer as Kafka's broker does."""
 
 import asyncio
+import inspect
 from random import Random
 
 import pytest
@@ -229,3 +230,20 @@ async def test_a_time_beyond_63_bits_is_listed_as_the_highest_time():
     request = {"isolation": 0, "topics": [{"name": "t", "partitions": [{"partition": 0, "time": 2**62 + 1}]}]}
     (found,) = (await leader.records.list_offsets(request))["topics"][0]["partitions"]
     assert (found["offset"], found["time"]) == (1, 2**63 - 1)
+
+
+async def test_a_produce_that_fails_halfway_leaves_no_result_unawaited(monkeypatch):
+    node, submitted = Leader(partitions=2), []
+
+    def call(*arguments):
+        if submitted:
+            raise ConnectionResetError
+        submitted.append(Leader.call(node, *arguments))
+        return submitted[0]
+
+    monkeypatch.setattr(node, "call", call)
+    with pytest.raises(ConnectionResetError):
+        await node.ask(
+            node.records.producer_handler(), *({"partition": at, "records": batch(b"v")} for at in (0, 1))
+        )
+    assert inspect.getcoroutinestate(submitted[0]) == inspect.CORO_CLOSED
