@@ -17,6 +17,8 @@ from statemachines.topics.topic import Topic
 
 _ERASES_LEVEL = 10
 """The feature level from which deleting records also erases their bytes in a partly deleted segment."""
+_REJECTS_NEGATIVE_LEVEL = 10
+"""The feature level from which a negative partition is a declared error."""
 
 
 class TopicStore:
@@ -39,7 +41,11 @@ class TopicStore:
 
     def check_listed(self, topic: str, partition: int) -> None:
         """Raise `TopicsError` unless the catalog has a partition, whichever group stores it."""
-        if not 0 <= partition < (count := self.topic(topic).count):
+        if partition < 0 and self.level < _REJECTS_NEGATIVE_LEVEL:
+            # Earlier releases fault here, and replays and their replicas must get the same result.
+            raise ValueError(f"the partition {partition} is negative")
+        count = self.topic(topic).count
+        if not 0 <= partition < count:
             reason = f"{topic!r} has {count} partitions, from 0 on, and no {partition}"
             raise TopicsError(Code.UNKNOWN_TOPIC_OR_PARTITION, reason)
 
