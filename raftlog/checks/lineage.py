@@ -34,6 +34,6 @@ class LineageApplier(Applier):
             division = Division(split.children_of(self.group), split.shards)
             children = division.of_snapshot(self, list(self.write(self.capture())))
             pieces = next(child.pieces for child in children if child.group == entry.group)
-            super().__init__(self.class_versions.make, group=entry.group)
+            super().__init__(self.class_versions.make, group=entry.group, checks_code=False)
             self.restore(pieces)
         super().begin(entry, commands)

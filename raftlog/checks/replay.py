@@ -153,7 +153,7 @@ def stepped_factory(
 
 def applier_for(log: Sequence[Entry], make: Callable[[], StateMachine]) -> Applier:
     """Return a new applier in the group of a log. The group is part of the seed of `Context.random`."""
-    return LineageApplier(make, group=log[0].group if log else META_GROUP)
+    return LineageApplier(make, group=log[0].group if log else META_GROUP, checks_code=False)
 
 
 def apply_with_hook(

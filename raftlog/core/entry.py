@@ -42,8 +42,8 @@ class EntryKind(IntEnum):
     NO_OP = 1
     """An entry without commands. A leader begins its term with a no-op, to commit earlier entries (paper 5.4.2).
 
-    The payload may be a marker: `COMPARE`, `COMPARE_PARTS`, or `NEW_HISTORY` at `Membership.new_history_at`.
-    Earlier releases ignore the payload.
+    The payload may be a marker: `COMPARE`, `COMPARE_PARTS`, or `NEW_HISTORY` at `Membership.new_history_at`. It may
+    also be about code (`raftlog.core.deployment`). Earlier releases ignore the payload.
     """
     COMMANDS = 2
     MEMBERSHIP = 3
@@ -147,6 +147,11 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     def size(self) -> int:
         """The bytes that the entry counts as in all size limits: its payload plus 64."""
         return len(self.payload) + 64
+
+    @property
+    def begins_history(self) -> bool:
+        """Whether this is the first entry of a log that replaces another log."""
+        return self.kind is EntryKind.NO_OP and self.payload.startswith(NEW_HISTORY)
 
     def intact(self) -> bool:
         """Return whether the entry's checksum matches its other fields."""

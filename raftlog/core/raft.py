@@ -167,6 +167,11 @@ class Raft:
         self._advance_clock(now)
         return self.role.propose(payload)
 
+    def propose_no_op(self, payload: bytes, now: Micros) -> Proposal:
+        """Append a no-op with a payload of `raftlog.core.deployment`, if this node is the leader."""
+        self._advance_clock(now)
+        return self.role.propose_no_op(payload)
+
     def compare_states(self, now: Micros) -> Proposal:
         """Append an entry that makes all replicas digest their whole states, if this node is the leader.
 
@@ -208,14 +213,14 @@ class Raft:
         self._advance_clock(now)
         return self.role.propose_membership(changes, expected, force=force)
 
-    def transfer(self, target: NodeId | None, now: Micros) -> TransferAnswer:
+    def transfer(self, target: NodeId | None, now: Micros, *, even_if_unfit: bool = False) -> TransferAnswer:
         """Begin to transfer leadership to the voter `target`, or to the best voter if `target` is None.
 
         A `RoleChanged` event with another leader shows success. Within an election timeout this node either steps
         down or accepts proposals again, and reports `TransferEnded`.
         """
         self._advance_clock(now)
-        return self.role.transfer(target)
+        return self.role.transfer(target, even_if_unfit=even_if_unfit)
 
     def timeout_now_dropped(self, target: NodeId, now: Micros) -> None:
         """Report that a `TimeoutNow` could not be sent because there is no connection to `target`."""

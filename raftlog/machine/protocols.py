@@ -93,6 +93,15 @@ class ComparedInParts(Protocol):
 
 
 @runtime_checkable
+class MigratesInTransaction(Protocol):
+    """A state machine that can undo a migration, so that its state need not be copied first."""
+
+    def migrate_in_transaction(self, migrate: Callable[[], None]) -> None:
+        """Call `migrate`, perhaps more than once. If that raises, undo all its changes to this state machine."""
+        ...
+
+
+@runtime_checkable
 class FollowsVersion(Protocol):
     """A state machine that behaves like an earlier version of its class until all members have the new version."""
 

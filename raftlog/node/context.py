@@ -6,8 +6,10 @@ from functools import partial
 from pathlib import Path
 from typing import Protocol, TypeAlias
 
+from raftlog.core.deployment import Code
 from raftlog.core.ids import Boot, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.node.codes import Codes
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.fork import Forker
 from raftlog.node.log_writer import LogWriter
@@ -46,6 +48,10 @@ class NodeContext(Protocol):
     """Returns the index after which an archive still needs a group's log, or None if no archive does."""
     surroundings: Callable[[type], Mapping[str, str]]
     """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
+    codes: Codes | None
+    """Identifies classes, and runs earlier code. If None, the node names no code, and runs all entries."""
+    started_at: Micros
+    """The wall-clock time at which the node was started."""
     digest_budget: DigestBudget
     skipped_checks: SkippedChecks
     failpoints: Failpoints
@@ -65,6 +71,14 @@ class NodeContext(Protocol):
         """Whether a command or query of any group is running concurrently with the event loop."""
         ...
 
+    def count_crossings(self) -> int:
+        """Return how many groups that this node leads hold their commands for a switch of code."""
+        ...
+
+    def awaits_deployment(self, code: Code) -> bool:
+        """Return whether some replica with this code stands by, although it has run its group before."""
+        ...
+
     def schedule_full_run(self) -> None:
         """Schedule a full run of every replica."""
         ...
@@ -77,7 +91,9 @@ class NodeContext(Protocol):
         """Run a coroutine as a task that the node waits for on exit."""
         ...
 
-    def start_background(self, work: Coroutine[object, object, object], among: Tasks | None = None) -> None:
+    def start_background(
+        self, work: Coroutine[object, object, object], among: Tasks | None = None
+    ) -> asyncio.Task[object] | None:
         """Run a coroutine as a background task that is cancelled on exit. `among` holds the task while it runs."""
         ...
 
@@ -106,6 +122,10 @@ class GroupContext:
         self.restored_states = node.restored_states
         self.archived = node.archived
         self.surroundings = node.surroundings
+        self.codes = node.codes
+        self.started_at = node.started_at
+        self.count_crossings = node.count_crossings
+        self.awaits_deployment = node.awaits_deployment
         self.digest_budget = node.digest_budget
         self.skipped_checks = node.skipped_checks
         self.failpoints = node.failpoints
@@ -136,9 +156,9 @@ class GroupContext:
         """Schedule a full run of the replica no later than `due`."""
         self._scheduler.schedule_full_at(self._group, due, now)
 
-    def start_background(self, work: Coroutine[object, object, object]) -> None:
+    def start_background(self, work: Coroutine[object, object, object]) -> asyncio.Task[object] | None:
         """Run a coroutine as a background task that is cancelled when the group is removed or the node exits."""
-        self._node.start_background(work, self._tasks)
+        return self._node.start_background(work, self._tasks)
 
     async def cancel_tasks(self) -> None:
         """Cancel the group's tasks, including any that start meanwhile, and wait for them to end."""

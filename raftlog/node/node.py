@@ -16,6 +16,7 @@ from random import Random
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
+from raftlog.core.deployment import Code, CodeStatus
 from raftlog.core.entry import Command, Entry
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, Index, Micros, NodeId, Term
@@ -38,6 +39,7 @@ from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
+from raftlog.node.codes import Codes
 from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.disk_health import DiskMonitor
@@ -166,6 +168,7 @@ class Node:
         surroundings: Callable[[type], Mapping[str, str]] = lambda machine: {},
         unchecked: Iterable[GroupId] = (),
         skipped_checks: SkippedChecks | None = None,
+        codes: Codes | None = None,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -210,6 +213,8 @@ class Node:
             unchecked: the groups whose changed class has yet to pass a check. Until `mark_checked` is called for such
                 a group, the node is not serving, and keeps the group at its command version.
             skipped_checks: collects the checks that could not run, if the caller has checks of its own.
+            codes: identifies classes, and runs earlier code. Without it the log names no code, and a changed class
+                replays old commands.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -236,6 +241,8 @@ class Node:
         archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
+        self.codes = codes
+        self.started_at = clock.wall()
         self.skipped_checks = skipped_checks or SkippedChecks(on_event)
         self.digest_budget = DigestBudget(clock.monotonic())
         self.restored_states: dict[tuple[SnapshotId, object], RestoredState] = {}
@@ -403,7 +410,7 @@ class Node:
             on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
             skipped=self._skipped.get(group, ()),
         )
-        replica.raft.state.holds_version = group in self._unchecked
+        replica.raft.state.holds_version = replica.deployer.is_unchecked = group in self._unchecked
         listed = self.wal.listed.find(group)
         self.ended_logs.note_opened(
             group, "" if listed is None else listed.name, self.wal.recovered(group).last
@@ -440,7 +447,7 @@ class Node:
         """Record that the changed class of an `unchecked` group has passed its check, or that the group is gone."""
         self._unchecked.discard(group)
         if (replica := self._replicas.get(group)) is not None:
-            replica.raft.state.holds_version = False
+            replica.raft.state.holds_version = replica.deployer.is_unchecked = False
             self.scheduler.schedule_full(group)
         self.scheduler.schedule_full(META_GROUP)
 
@@ -484,6 +491,7 @@ class Node:
                 await self._transfer_leaderships()
                 self._reject_new_requests()
                 await self._idle.wait()
+                await asyncio.gather(*(replica.snapshot_before_stop() for replica in self._replicas.values()))
         except TimeoutError:
             self._reject_new_requests()
             self._on_event("timed out waiting for pending requests", {"grace_seconds": grace})
@@ -522,7 +530,9 @@ class Node:
 
     def rejections(self, group: GroupId, commands: Sequence[Command]) -> Mapping[int, Result]:
         """Return error replies for the commands that must not enter the log, keyed by position."""
-        error_replies = self._replicas[group].command_versions.rejections(commands)
+        replica = self._replicas[group]
+        # A standby's class is not the one that will run the commands, so only the leader validates them.
+        error_replies = {} if replica.is_standby else replica.command_versions.rejections(commands)
         if group == META_GROUP and GROUPS in map(_machine_number, commands):
             error_replies = {
                 **error_replies,
@@ -549,7 +559,11 @@ class Node:
         if group in self._shards and (wrong := self._wrong_shard(group, command.machine, command.body)):
             return wrong
         replica = self._replicas.get(group)
-        return None if replica is None else replica.applier.checks.explain_rejection(command)
+        return (
+            None
+            if replica is None or replica.is_standby
+            else replica.applier.checks.explain_rejection(command)
+        )
 
     def is_sealed(self, group: GroupId) -> bool:
         """Return whether this node has a replica of the group, and the replica rejects calls because of a split."""
@@ -591,6 +605,8 @@ class Node:
         done = self.counts.queries.with_counting_refusals(done)
         if (replica := self._replicas.get(group)) is None:
             done(self.no_group_reply(group))
+        elif replica.is_standby and replica.leader_address is not None:
+            done(replica.query_refusal())
         elif level == Level.LOCAL:
             done(None)
         elif self._draining:
@@ -781,6 +797,10 @@ class Node:
         """Return whether this node runs a replica of the group."""
         return group in self._replicas
 
+    def stands_by(self, group: GroupId) -> bool:
+        """Return whether this node stores a group whose code it does not run, so that other nodes must serve it."""
+        return group in self._replicas and self._replicas[group].is_standby
+
     def leader(self, group: GroupId) -> str:
         """Return the client address of the group's leader, or "" if the leader is this node or unknown."""
         return self._replicas[group].leader_address or ""
@@ -903,7 +923,11 @@ class Node:
         elif names := self.machines.failed_names:
             reason = f"the node cannot run {names[0]}: see `raftlog status`"
         else:
-            reason = "the node knows no leader, or has not yet applied the entries that were committed when it started"
+            reason = next(
+                filter(None, (each.deployer.why_not_ready for each in self._replicas.values())), ""
+            ) or (
+                "the node knows no leader, or has not yet applied the entries that were committed when it started"
+            )
         if self._is_ready == bool(reason):
             self._is_ready = not reason
             self._on_ready(self._is_ready)
@@ -927,6 +951,11 @@ class Node:
             for group, replica in self._replicas.items()
             if (reason := shared or replica.health.why_not_counted)
         }
+
+    def code_statuses(self) -> dict[GroupId, CodeStatus]:
+        """Return the code in force and the node's own code, for each replica."""
+        statuses = ((group, replica.deployer.status) for group, replica in self._replicas.items())
+        return {group: status for group, status in statuses if status is not None}
 
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted ids of the groups that this node runs."""
@@ -1022,6 +1051,14 @@ class Node:
 
     # -- services for components (see NodeContext)
 
+    def count_crossings(self) -> int:
+        """Return how many groups that this node leads hold their commands for a switch of code."""
+        return sum(replica.raft.state.holds_log for replica in self._replicas.values())
+
+    def awaits_deployment(self, code: Code) -> bool:
+        """Return whether some replica with this code stands by, although it has run its group before."""
+        return any(replica.deployer.stands_by_for_deployment(code) for replica in self._replicas.values())
+
     def schedule_full_run(self) -> None:
         """Schedule a full run of every replica."""
         for group in self._replicas:
@@ -1037,16 +1074,19 @@ class Node:
         """Run a coroutine as a task of this node. If the task fails, the node fails."""
         self._tasks.create_task(work)
 
-    def start_background(self, work: Coroutine[object, object, object], among: Tasks | None = None) -> None:
+    def start_background(
+        self, work: Coroutine[object, object, object], among: Tasks | None = None
+    ) -> asyncio.Task[object] | None:
         """Run a coroutine as a background task that is cancelled on exit. `among` holds the task while it runs."""
         try:
             task = self._tasks.create_task(work)
         except RuntimeError:  # the node is ending, and would cancel the task at once
             work.close()
-            return
+            return None
         for tasks in (self._background_tasks,) if among is None else (self._background_tasks, among):
             tasks[task] = None
             task.add_done_callback(tasks.pop)
+        return task
 
     # -- main loop
 

@@ -7,6 +7,7 @@ directory.
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
+from raftlog.core.deployment import CodeNotice, CodeReport
 from raftlog.core.entry import Command, decode_commands
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
@@ -175,6 +176,8 @@ class Peers:
                     replica.proposals.submit_forwarded(peer, frame, _decode_commands(frame), refused)
                 case ForwardReply():
                     replica.proposals.deliver_reply(peer, frame)
+                case CodeReport() | CodeNotice():
+                    replica.deployer.receive(peer, frame)
             return replica
         return None
 

@@ -68,6 +68,8 @@ class Readiness:
                 yield f"the node does not run {group.name} yet"
             elif not replica.health.has_caught_up and (self.is_new or not self._is_unavailable(replica)):
                 yield f"the node's replica of {group.name} has not caught up yet"
+            elif (reason := replica.deployer.why_not_ready) and not self._is_unavailable(replica):
+                yield f"{reason} ({group.name})"
             elif self.is_new and not self._has_followed(_committed_membership(replica), cluster):
                 yield f"the node is not a voter of {group.name} yet"
 

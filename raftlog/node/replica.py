@@ -4,8 +4,10 @@
 queued commands, requests read indexes, performs the core's `Ready`, and applies committed entries. `LogWriter`
 calls `Replica.on_durable` after each sync.
 
-A replica withholds its state machine's state from clients in five distinct conditions:
+A replica withholds its state machine's state from clients in these conditions:
 
+- *standby*: the node's code is not in force. Ends with a switch to that code (`raftlog.node.deploying`).
+- *unverified*: the replica is new or has other surroundings. Ends at the log's next digests (`Marks`).
 - *restoring*: the state is being rebuilt from a snapshot and the log. Ends when the state has caught up.
 - *stopped*: applying has failed, for example on an unreadable entry. Ends when a retry or a rebuild succeeds.
 - *halted*: the replay after a restart differs from what was acknowledged. Only an operator ends that (`ReplayCheck`).
@@ -23,9 +25,10 @@ from typing import Final
 
 import msgspec
 
+from raftlog.core.deployment import Stage
 from raftlog.core.digests import Origin
 from raftlog.core.entry import CommandId, Entry
-from raftlog.core.ids import GroupId, Index, Micros, NodeId
+from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow, VoteRequest
 from raftlog.core.persistent_state import Recovered
@@ -61,6 +64,7 @@ from raftlog.node.calls.read_queue import ReadDone, ReadQueue
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
 from raftlog.node.context import GroupContext
 from raftlog.node.core_logging import difference_text, log_event
+from raftlog.node.deploying.deployer import STANDBY_ORIGIN, Deployer
 from raftlog.node.limits import NodeLimits
 from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
@@ -126,6 +130,7 @@ class Replica:
             versions=recovered.base.membership.membership.versions,
             skipped=skipped,
             folder=context.scratch,
+            code=None if context.codes is None else context.codes.code_of(machine),
         )
         self.apply_queue.on_late = context.schedule_run
         self.applier = self.apply_queue.applier
@@ -180,18 +185,37 @@ class Replica:
             events=self.apply_queue.events,
             confirmed=self.quarantine.wait_for_quorum,
         )
-        self.health = ReplicaHealth(self.raft, self.apply_queue, context.clock.monotonic)
+        self.health = ReplicaHealth(
+            self.raft,
+            self.apply_queue,
+            context.clock.monotonic,
+            lambda: self.deployer.is_serving_by_proxy if self.is_standby else None,
+        )
+        self.deployer: Deployer = Deployer(self, recovered, on_event)
         self.state_digests = StateDigests(context, group, self.raft)
         self.restorer = StateRestorer(
-            context, group, self.raft, self.apply_queue, self.snapshot_schedule, on_event
+            context, group, self.raft, self.apply_queue, self.snapshot_schedule, self.deployer, on_event
         )
         self._feeder = LogFeeder(
             context, group, self.raft, self.apply_queue, self.restorer, limits.apply, on_event
         )
-        self._fetcher = SnapshotFetcher(context, node, group, self.raft, on_event, self.apply_queue.events)
+        # In a deployment every node may go through a snapshot, and then none would have the events before it.
+        self._fetcher = SnapshotFetcher(
+            context,
+            node,
+            group,
+            self.raft,
+            on_event,
+            self.apply_queue.events,
+            lambda: self.is_standby or self.replay.mismatch is not None,
+        )
         # The components that take commands and reads from their arrival to their reply.
         self._errors = ErrorReplies(
-            node, group, self.raft, settings.heartbeat, lambda: self.apply_queue.problem
+            node,
+            group,
+            self.raft,
+            settings.heartbeat,
+            lambda: self.apply_queue.problem or self._code_obstacle,
         )
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors)
         self.transfer = TransferTracker(self.raft, node, settings)
@@ -207,6 +231,7 @@ class Replica:
             quarantine=self.quarantine,
             command_versions=self.command_versions,
             counts=self._counts,
+            deployer=self.deployer,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
         self._timers = TimerSchedule(context, self.raft, self.apply_queue, self.proposals, on_event)
@@ -313,7 +338,7 @@ class Replica:
         """Return an error reply if the state is fenced, restoring, stopped or in use, or None if queries may run."""
         if reason := self.raft.state.fence.reason:
             return self._errors.fenced(reason)
-        if not self.apply_queue.can_serve or self.apply_queue.running:
+        if not self.apply_queue.can_serve or self.apply_queue.running or not self.deployer.marks.is_verified:
             return self._errors.cannot_apply()
         return None
 
@@ -419,7 +444,7 @@ class Replica:
 
     def _report_origin(self, now: Micros) -> None:
         """Tell the core if the history of the code that produced the state (`Origin`) has changed."""
-        if (origin := self.apply_queue.origin) is not self._origin:
+        if (origin := STANDBY_ORIGIN if self.is_standby else self.apply_queue.origin) is not self._origin:
             self._origin = origin
             self.raft.state_origin(origin, now)
 
@@ -440,9 +465,10 @@ class Replica:
         self.transfer.note_leader(now)
         self.health.note_leader(now)
         self.proposals.check_leadership(now)
+        self.deployer.run(now)
         self.proposals.declare_handlers(now)
         self._blocked_handler.handle_overrun(now)
-        if not self.apply_queue.stopped and not self.apply_queue.running:
+        if not self.apply_queue.stopped and not self.apply_queue.running and not self.is_standby:
             self._expiry.expire_sessions(self.applier, now)
 
     def _request_read_indexes(self, now: Micros) -> None:
@@ -607,6 +633,10 @@ class Replica:
                 break
         if self.apply_queue.queries.waiting and not self.apply_queue.running:
             self.apply_queue.queries.run_waiting()  # a query has ended
+        if self.apply_queue.refused is not None:
+            self.deployer.on_refused(self.apply_queue.refused)
+        if self.deployer.standby is not None:
+            self.deployer.standby.wake()
         if self.raft.state.disputed is not None:
             self.replay.dispute(self.raft.state.disputed)
         # A node that cannot apply entries must not lead. It may lead again once its state is usable.
@@ -622,7 +652,7 @@ class Replica:
             self._deferral.until = now + self._settings.pause
         # Answer the reads whose index is applied now. If the disk is full or hangs, reject the reads that wait for
         # entries which are not stored here.
-        if (has_applied or self._reads) and self.apply_queue.can_serve:
+        if (has_applied or self._reads) and self.apply_queue.can_serve and self.deployer.marks.is_verified:
             if self._failpoints.armed and self._reads:
                 self._failpoints.hit_now("reads.before_answer")
             self._reads.answer_up_to(self.applied)
@@ -656,7 +686,9 @@ class Replica:
 
     def accept_replay(self) -> list[str]:
         """Accept a replay that differs from what was acknowledged, and return a description of each difference."""
-        accepted = self.replay.accept(self.raft.state.snapshot.index)
+        state = self.raft.state
+        accepted = [*self.replay.accept(state.snapshot.index, state.log.last.index), *self.deployer.accept()]
+        state.fence.cancel_request()
         self.raft.state.unreproduced = None
         for text in accepted:
             self._on_event(f"an operator has accepted that {text}", {})
@@ -678,7 +710,15 @@ class Replica:
             self._report_origin(now)
             self.raft.applied(entry.index, applied.digest, now)
         self.state_digests.on_applied(entry, self.applier, recent=entry.index > self._replay_to)
+        self.deployer.on_applied(entry, now)
         self.proposals.answer_callers(entry, applied.results)
+
+    def on_followed(self, entry: Entry, digest: int) -> None:
+        """Note an entry that a standby's helper has applied."""
+        if entry.index >= self.raft.state.applied:
+            now = self.context.clock.monotonic()
+            self._report_origin(now)
+            self.raft.applied(entry.index, digest, now)
 
     # -- snapshots
 
@@ -690,9 +730,33 @@ class Replica:
         if self._is_trusted and not self.replay.has_fault and self.apply_queue.can_capture:
             self.snapshot_schedule.capture_checkpoint(now)
 
+    def snapshot_for_crossing(self, at: EntryId) -> None:
+        """Take a snapshot at a crossing's mark, for the standbys that cannot run the old code."""
+        if (
+            self.applied == at.index > self.raft.state.snapshot.index
+            and not self.snapshot_schedule.progress.writing
+        ):
+            self.snapshot_schedule.request(by_capture=True)
+
+    async def snapshot_before_stop(self) -> None:
+        """Take a last snapshot if no helper could run this class, so that changed code has nothing to replay."""
+        codes, schedule = self.context.codes, self.snapshot_schedule
+        if (
+            codes is None
+            or self.applier.deployment is None
+            or codes.can_keep(self.applier.class_versions.make)
+        ):
+            return
+        await schedule.wait_until_idle()
+        await self.apply_queue.wait_until_idle()
+        if self.applied > self.raft.state.snapshot.index:
+            schedule.request(by_capture=True)
+            self._take_snapshot(self.context.clock.monotonic())
+            await schedule.wait_until_idle()
+
     def _take_snapshot(self, now: Micros) -> None:
         schedule, work = self.snapshot_schedule, None
-        if not self._is_trusted:
+        if not self._is_trusted or self.is_standby or not self.deployer.marks.is_verified:
             return
         if self.replay.has_fault:
             if self.apply_queue.can_capture:
@@ -707,19 +771,34 @@ class Replica:
     @property
     def serving(self) -> bool:
         """Whether the replica is not fenced, has applied everything committed at startup, and knows a leader."""
+        if self.is_standby:
+            return self.deployer.is_serving_by_proxy
         return not self.raft.state.fence.reason and self._caught_up and self.raft.leader is not None
+
+    @property
+    def is_standby(self) -> bool:
+        """Whether the node's code is not in force, so that the replica only votes and stores entries."""
+        return self.deployer.standby is not None
+
+    @property
+    def _code_obstacle(self) -> str | None:
+        if self.is_standby:
+            return self.deployer.problem or "its code is not in force yet"
+        return None if self.deployer.marks.is_verified else "it has yet to verify its state against the log"
 
     @property
     def _caught_up(self) -> bool:
         """Whether the state includes every entry that was known to be committed at startup."""
-        return self.apply_queue.can_serve and self.applied >= self._replay_to
+        return (
+            self.apply_queue.can_serve and self.applied >= self._replay_to and self.deployer.marks.is_verified
+        )
 
     @property
     def replays_to(self) -> Index | None:
         """The index that the replica must apply before it serves; None once that index is applied, or after a halt."""
-        return (
-            None if self.applied >= self._replay_to or self.replay.mismatch is not None else self._replay_to
-        )
+        standby = self.deployer.standby
+        is_replaying = self.replay.mismatch is None and not (standby is not None and standby.why_no_state)
+        return self._replay_to if is_replaying and self.applied < self._replay_to else None
 
     @property
     def idle(self) -> bool:
@@ -807,6 +886,8 @@ class Replica:
             "states_differ": bool(raft.role.differs),
             "log_incomplete": bool(self.context.wal.impairment(self.group)),
             "outdated": bool(raft.state.unsupported_reason),
+            "code_not_in_force": self.is_standby,
+            "code_rejected": self.deployer.stage is Stage.FAILED,
             "migration_failed": self.applier.failed_migration is not None,
             "sessions_unreleased": bool(self.apply_queue.reports.session_cleanup_warning),
             "timers_held": self._timers.are_held,
@@ -855,6 +936,8 @@ class Replica:
     @property
     def _machine_warnings(self) -> Iterator[str]:
         """Warnings about old faults, failed migrations, failed session cleanup, stuck queries and held timers."""
+        if problem := self.deployer.problem:
+            yield problem
         if self.replay.has_fault:
             yield self.replay.warning
         if self.replay.queries_write:

@@ -20,7 +20,15 @@ class ReplicaHealth:
     index would not do: under a backlog of slow commands no replica ever reaches it.
     """
 
-    def __init__(self, raft: Raft, apply_queue: ApplyQueue, clock: Callable[[], Micros]) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        apply_queue: ApplyQueue,
+        clock: Callable[[], Micros],
+        standby_counts: Callable[[], bool | None] = lambda: None,
+    ) -> None:
+        """`standby_counts` returns whether a standby has done its part, or None if the replica is no standby."""
+        self._standby_counts = standby_counts
         self._raft = raft
         self._apply_queue = apply_queue
         self._clock = clock
@@ -92,6 +100,8 @@ class ReplicaHealth:
 
     def _keeps_up(self) -> bool:
         state, applied = self._raft.state, self._apply_queue.applied
+        if (counts := self._standby_counts()) is not None:  # only its log matters to the group
+            return counts and self._rounds is not None and state.log.durable >= self._leader_applied
         if self._raft.leader is None or not self._apply_queue.can_serve or state.installing:
             return False
         if self._raft.leads:  # the first entry of its term follows everything that was committed before

@@ -1961,6 +1961,7 @@ class GroupStatus(_message.Message):
     CAN_FIELD_NUMBER: _builtins.int
     CLOCK_OFFSETS_FIELD_NUMBER: _builtins.int
     WHY_NOT_COUNTED_FIELD_NUMBER: _builtins.int
+    DEPLOYMENT_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     role: _builtins.str
     term: _builtins.int
@@ -2021,6 +2022,10 @@ class GroupStatus(_message.Message):
     def clock_offsets(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClockOffset]:
         """from the leader: for itself and the followers that report their clocks"""
 
+    @_builtins.property
+    def deployment(self) -> Global___CodeStatus:
+        """absent: the node's release does not report it"""
+
     def __init__(
         self,
         *,
@@ -2054,16 +2059,65 @@ class GroupStatus(_message.Message):
         can: Global___Can | None = ...,
         clock_offsets: _abc.Iterable[Global___ClockOffset] | None = ...,
         why_not_counted: _builtins.str | None = ...,
+        deployment: Global___CodeStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted", "can", b"can", "does", b"does", "why_not_counted", b"why_not_counted"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted", "can", b"can", "deployment", b"deployment", "does", b"does", "why_not_counted", b"why_not_counted"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted", "applied", b"applied", "can", b"can", "clock_offsets", b"clock_offsets", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters", "why_not_counted", b"why_not_counted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted", "applied", b"applied", "can", b"can", "clock_offsets", b"clock_offsets", "code", b"code", "committed", b"committed", "decided_index", b"decided_index", "deployment", b"deployment", "digest", b"digest", "does", b"does", "durable", b"durable", "findings", b"findings", "first", b"first", "group", b"group", "last", b"last", "leader", b"leader", "learners", b"learners", "lineage", b"lineage", "machine", b"machine", "members", b"members", "membership_index", b"membership_index", "name", b"name", "outgoing", b"outgoing", "outsider", b"outsider", "peers", b"peers", "preferred", b"preferred", "role", b"role", "snapshot", b"snapshot", "term", b"term", "vote", b"vote", "voters", b"voters", "why_not_counted", b"why_not_counted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_counted: _TypeAlias = _typing.Literal["why_not_counted"]  # noqa: Y015
     _WhichOneofArgType__why_not_counted: _TypeAlias = _typing.Literal["_why_not_counted", b"_why_not_counted"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_counted) -> _WhichOneofReturnType__why_not_counted | None: ...
 
 Global___GroupStatus: _TypeAlias = GroupStatus  # noqa: Y015
+
+@_typing.final
+class CodeStatus(_message.Message):
+    """The code that runs a group's commands, and the code of one node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IN_FORCE_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    SINCE_TIME_FIELD_NUMBER: _builtins.int
+    PER_HOST_FIELD_NUMBER: _builtins.int
+    OWN_FIELD_NUMBER: _builtins.int
+    STAGE_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_FIELD_NUMBER: _builtins.int
+    in_force: _builtins.str
+    """the class and its fingerprint; empty: the log names no code"""
+    since: _builtins.int
+    """the index of the switch"""
+    since_time: _builtins.int
+    """the log time of the switch, in microseconds since 1970"""
+    own: _builtins.str
+    """the node's class and its fingerprint"""
+    stage: _builtins.str
+    """runs, preparing, ready, outdated or failed"""
+    waits_for: _builtins.str
+    """from the leader: what keeps a deployment from finishing"""
+    @_builtins.property
+    def per_host(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the modules whose constants differ between hosts"""
+
+    def __init__(
+        self,
+        *,
+        in_force: _builtins.str = ...,
+        since: _builtins.int = ...,
+        since_time: _builtins.int = ...,
+        per_host: _abc.Iterable[_builtins.str] | None = ...,
+        own: _builtins.str = ...,
+        stage: _builtins.str = ...,
+        waits_for: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_force", b"in_force", "own", b"own", "per_host", b"per_host", "since", b"since", "since_time", b"since_time", "stage", b"stage", "waits_for", b"waits_for"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CodeStatus: _TypeAlias = CodeStatus  # noqa: Y015
 
 @_typing.final
 class ClockOffset(_message.Message):

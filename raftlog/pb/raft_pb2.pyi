@@ -298,6 +298,8 @@ class Frame(_message.Message):
     REPORT_REQUEST_FIELD_NUMBER: _builtins.int
     NODE_REPORT_FIELD_NUMBER: _builtins.int
     CLUSTER_MEMBERS_FIELD_NUMBER: _builtins.int
+    CODE_REPORT_FIELD_NUMBER: _builtins.int
+    CODE_NOTICE_FIELD_NUMBER: _builtins.int
     group_list: _builtins.bytes
     """MessagePack: the list of additional groups. Sent once per election timeout to each connected node that is not a
     member of group 0, because a removed voter may have missed the creation of a group that needs its vote.
@@ -306,6 +308,11 @@ class Frame(_message.Message):
     """MessagePack: the committed membership of group 0, and its index. Sent with `group_list`, because a removed node
     may lead a group that must follow the cluster's later changes. Requires feature level 9.
     """
+    code_report: _builtins.bytes
+    """MessagePack: a follower's CodeReport, and the leader's CodeNotice (raftlog/core/deployment.py). Require feature
+    level 10.
+    """
+    code_notice: _builtins.bytes
     @_builtins.property
     def message(self) -> Global___Message: ...
     @_builtins.property
@@ -333,12 +340,14 @@ class Frame(_message.Message):
         report_request: Global___ReportRequest | None = ...,
         node_report: Global___NodeReport | None = ...,
         cluster_members: _builtins.bytes = ...,
+        code_report: _builtins.bytes = ...,
+        code_notice: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_members", b"cluster_members", "forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster_members", b"cluster_members", "code_notice", b"code_notice", "code_report", b"code_report", "forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_members", b"cluster_members", "forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_members", b"cluster_members", "code_notice", b"code_notice", "code_report", b"code_report", "forward", b"forward", "forward_reply", b"forward_reply", "group_list", b"group_list", "kind", b"kind", "message", b"message", "node_report", b"node_report", "pulses", b"pulses", "report_request", b"report_request"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list", "report_request", "node_report", "cluster_members"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["message", "forward", "forward_reply", "pulses", "group_list", "report_request", "node_report", "cluster_members", "code_report", "code_notice"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

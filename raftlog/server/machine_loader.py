@@ -10,6 +10,7 @@ from raftlog.core.group_list import ListedGroup
 from raftlog.core.split import public_name
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
+from raftlog.machine.applying.sources import import_pinned
 from raftlog.machine.naming import SHORT_NAMES, why_not_importable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
@@ -96,7 +97,7 @@ def _import_module(spec: str, name: str) -> object:
     try:
         with importing_machine():
             importlib.invalidate_caches()  # the file may have come since the node was started
-            return importlib.import_module(name)
+            return import_pinned(name)
     except ModuleNotFoundError as error:
         if error.name is not None and (name == error.name or name.startswith(error.name + ".")):
             raise BadMachine(

@@ -57,6 +57,7 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
             if (
                 usage.used + room < usage.limit
                 and node.is_group_serving(group)
+                and not node.stands_by(group)
                 and isinstance(machine, HasQuota)
             ):
                 method = type(machine).lower_default_quota

@@ -155,7 +155,12 @@ class NodeRunner:
             free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
             unchecked=[group for check in self._pending_checks for group in check.pending],
             skipped_checks=self._context.skipped_checks,
+            codes=ports.codes(directory.folder, self._mark_in_force),
         )
+
+    def _mark_in_force(self, group: GroupId) -> None:
+        if self._upgrade_checks is not None:
+            self._upgrade_checks.mark_in_force(group)
 
     @property
     def _pending_checks(self) -> list[MachineCheck]:
@@ -223,7 +228,10 @@ class NodeRunner:
             if not (ready := list(compress(groups, states))):
                 await asyncio.sleep(_RETRY_SECONDS)  # no event tells of a leader
                 continue
-            await check.compare_received(wal, ready)
+            decided = [
+                group for group in ready if node.serves(group) and node.replica(group).deployer.is_in_force
+            ]
+            await check.compare_received(wal, ready, decided)
             for group in ready:
                 node.mark_checked(group)
             start.checked_groups = start.checked_groups[0] + len(ready), start.checked_groups[1]
@@ -252,6 +260,8 @@ async def _has_caught_up(node: Node, wal: Wal, group: GroupId) -> bool:
     """Return whether the node has every committed entry of a group, or no longer stores the group."""
     if group not in wal.groups():
         return True
+    if node.stands_by(group):
+        return node.replica(group).deployer.has_whole_log
     if not (node.serves(group) and node.is_group_serving(group)):
         return False
     return await future_of_callback(partial(node.read, group, Level.LINEARIZABLE)) is None

@@ -236,6 +236,11 @@ class ServeOptions:
         for name in sorted(self.advertise_machine_front_ends.keys() - self.machine_front_ends.keys()):
             raise BadOptions(f"{name} has no port to advertise: add --machine-front-end {name}=HOST:PORT")
 
+    @property
+    def accepted_codes(self) -> list[str]:
+        """The values in `accept_code`."""
+        return [code for item in self.accept_code.split(",") if (code := item.strip().lower())]
+
     def class_of(self, listed: ListedGroup) -> type[StateMachine]:
         """Return the state machine class that runs an additional group on this node.
 

@@ -13,8 +13,11 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from raftlog.admin.port import AdminPort, GrpcAdminPort
+from raftlog.core.ids import GroupId
+from raftlog.machine.applying.sources import pinned_imports
 from raftlog.node import Node
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
+from raftlog.node.codes import Codes
 from raftlog.node.fork import Forker, ProcessForker
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.replay import ReplaySnapshotBuilder, SnapshotBuilder
@@ -30,6 +33,7 @@ from raftlog.transport.address import resolve_name
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.tls_reload import OutgoingTls
+from raftlog.upgrade.stored_codes import StoredCodes
 from raftlog.util.clock import Clock
 from raftlog.util.process_limits import MemoryUse, memory_use
 
@@ -86,6 +90,14 @@ class Ports:
     def sources_folder(self, folder: Path | None) -> Path | None:
         """Return the directory against which a changed class is checked. `folder` is the data directory's path."""
         return folder
+
+    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
+        """Return what identifies classes, and runs earlier code from the data directory at `folder`."""
+        return None if folder is None else StoredCodes(folder, self._options.accepted_codes, on_in_force)
+
+    def pinned_imports(self) -> AbstractContextManager[object]:
+        """Return a context manager within which editing a class's files changes nothing."""
+        return pinned_imports()
 
     def access(self) -> Access:
         """Load the access policy, or raise `BadAccessList`."""

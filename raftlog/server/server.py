@@ -214,6 +214,7 @@ class Server:
     async def __aenter__(self) -> Self:
         enlarge_thread_stacks()
         async with AsyncExitStack() as stack:
+            stack.enter_context(self._ports.pinned_imports())
             directory = await stack.enter_async_context(
                 open_directory(self.options, self._ports, self._clock)
             )

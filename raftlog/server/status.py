@@ -9,6 +9,7 @@ import msgspec
 from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
 from raftlog.admin.values import ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress, TakenSnapshot
+from raftlog.core.deployment import CodeStatus
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
 from raftlog.core.split import replacing_split
@@ -75,6 +76,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Why the node does not serve, or does not carry its share of the replicas; empty if the node is ready."""
     uncounted: Mapping[GroupId, str] = {}
     """The result of `Node.uncounted_replicas`."""
+    codes: Mapping[GroupId, CodeStatus] = {}
     start: StartProgress | None
     """The startup's progress; None once the node has started, or while it waits to be initialised."""
     retention: Retention
@@ -156,6 +158,7 @@ def node_status(
         serving=node is not None and node.serving,
         why_not_ready=_why_not_ready(node, start),
         uncounted={} if node is None else node.uncounted_replicas(),
+        codes={} if node is None else node.code_statuses(),
         start=start,
         retention=options.retention,
         restored=directory.restored if directory.waiting else None,
@@ -264,6 +267,7 @@ _statuses = StructCodec(
     pb.StatusReply,
     skip=("groups", "machines", "restored", "can", "runtime", "listed", "why_not_ready"),
 )
+_codes = StructCodec(CodeStatus, pb.CodeStatus)
 _groups = StructCodec(Status, pb.GroupStatus)
 
 
@@ -274,6 +278,8 @@ def status_reply(status: NodeStatus) -> pb.StatusReply:
     reply.groups.extend(_group(group, machines.get(group.group), status.machine) for group in status.groups)
     for group in reply.groups:
         group.why_not_counted = status.uncounted.get(GroupId(group.group), "")
+        if (code := status.codes.get(GroupId(group.group))) is not None:
+            _codes.fill(group.deployment, code)
     reply.why_not_ready = status.why_not_ready  # present even if empty
     reply.machines.extend(machine_message(machine, status.listed) for machine in status.machines)
     reply.list_changes = status.listed.changes

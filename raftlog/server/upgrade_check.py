@@ -6,7 +6,8 @@ serves, and stores the class's sources, only after both checks. `NodeRunner` dri
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+import threading
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -34,6 +35,7 @@ from raftlog.server.startup_progress import StartupProgress
 from raftlog.storage import Wal
 from raftlog.storage.result_log import Header
 from raftlog.upgrade.source_store import SourceStore, remove_ended_code
+from raftlog.upgrade.stored_codes import ACCEPT_RESULTS
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.worker import NotImportable
 
@@ -85,6 +87,8 @@ class UpgradeChecks:
         self._node = node
         sources = SourceStore(directory, options.machine)
         self._checks = {META_GROUP: self._make_check(sources)}
+        self._running = dict(self._checks)
+        """The checks of all replicas that have been loaded, including those that arrived after the start."""
         self._machines = {META_GROUP: self._make_machine_check(options.machine)}
         """The checks of the state machines, by first group."""
         self._machines[META_GROUP].groups.append(self._checks[META_GROUP])
@@ -110,6 +114,8 @@ class UpgradeChecks:
                     self._add_replica(listed, wal)
                 elif listed.shards and not listed.shard:
                     self._machine_check(listed, *self._class_of(listed))
+        for group, group_check in self._checks.items():
+            group_check.names_code = wal.results.records_of(group).header.first_code is not None
         for check in self._machines.values():
             await check.compare(wal)
             await check.check_recorded_routes(wal)
@@ -162,6 +168,11 @@ class UpgradeChecks:
         """Store the sources of group 0's class. The sources of other classes are stored by `load`."""
         self._checks[META_GROUP].store_sources()
 
+    def mark_in_force(self, group: GroupId) -> None:
+        """Make the class of a group the one with which its next change is compared. May run in another thread."""
+        if (check := self._running.get(group)) is not None:
+            check.mark_as_run()
+
     def load(self, listed: ListedGroup) -> type[StateMachine]:
         """Load the class of an additional group, and store its sources if the group is about to run here.
 
@@ -182,6 +193,7 @@ class UpgradeChecks:
         check = self._checks.get(listed.id) or self._make_check(sources, listed.id, listed.name)
         if not is_new and listed.id not in self._checks and check.is_needed:
             raise BadMachine(_NOT_CHECKED)
+        self._running[listed.id] = check
         check.store_sources()
         return machine
 
@@ -233,10 +245,18 @@ class UpgradeCheck:
         """The folder of the class that ran last; None if the current class has run here, or checks are disabled."""
         self.compared_to: Index | None = None
         """The last index that the first check has covered; None unless the second check is pending."""
+        self._storing = threading.Lock()
+        self.names_code = False
+        """Whether the group's log names its code. A changed class then replays nothing, and starts as a standby."""
 
     @property
     def _accepted(self) -> list[str]:
-        return [code for item in self._options.accept_code.split(",") if (code := item.strip())]
+        return self._options.accepted_codes
+
+    @property
+    def compares_results(self) -> bool:
+        """Whether a change of what commands do needs approval."""
+        return not (self.names_code and ACCEPT_RESULTS in self._accepted)
 
     @property
     def is_accepted(self) -> bool:
@@ -255,7 +275,7 @@ class UpgradeCheck:
 
     def has_recorded(self, header: Header) -> bool:
         """Return whether the previous class has recorded the results under this header."""
-        return self.before is not None and header.sources == self.before.name
+        return self.before is not None and header.sources == self.before.name and not self.names_code
 
     def announce(self) -> None:
         """Log what will happen to a changed class."""
@@ -269,7 +289,9 @@ class UpgradeCheck:
         """Show in the node's status that a check of this group could not run."""
         self._skipped_checks.report(name, cause, self.group)
 
-    def rejection(self, difference: str, name: str, remedy: str = "") -> CannotServe:
+    def rejection(
+        self, difference: str, name: str, remedy: str = "", *, is_behavior: bool = False
+    ) -> CannotServe:
         """Return the error that stops the node because of a difference in the state machine or shard `name`."""
         assert self.before is not None, "only a changed class is rejected"
         outcome = (
@@ -284,6 +306,12 @@ class UpgradeCheck:
             remedy
             or f"start it with the class as it was (its sources are in {self.before}), or correct the new one"
         )
+        if self.names_code and is_behavior:
+            return CannotServe(
+                f"{machine_label}{difference}. {changed}{outcome}: {remedy}. If the change is intended, start it with "
+                f"--accept-code {ACCEPT_RESULTS}, or with --accept-code {self.codes} for this code alone: the new "
+                "code runs only new commands"
+            )
         return CannotServe(
             f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code "
             f"{self.codes} starts it all the same"
@@ -292,16 +320,24 @@ class UpgradeCheck:
     def store_sources(self) -> None:
         """Store the class's sources, so that its next change can be checked.
 
-        Nothing is stored while the second check is pending, so that a restart repeats both checks.
+        The class does not count as run while it awaits a switch or the second check, so a restart compares it again.
         """
-        if self.compared_to is not None:
-            return
+        self._store(
+            self._sources.store if self.compared_to is None and not self.names_code else self._sources.offer
+        )
+
+    def mark_as_run(self) -> None:
+        """Note that the class is in force, and needs no further comparison."""
+        self._store(self._sources.store)
+
+    def _store(self, write: Callable[[], None]) -> None:
         try:
-            self._sources.store()
+            with self._storing:
+                write()
         except OSError as error:
             self.report_skipped(
                 _SOURCES,
-                f"cannot keep the sources of the class, so its next change will not be checked: {error}",
+                f"cannot keep the sources of the class, so its next change needs another node's state: {error}",
             )
         else:
             self._skipped_checks.clear(_SOURCES, self.group)
@@ -365,7 +401,7 @@ class MachineCheck:
             self._start.compared_entries = None
         for check in changed:
             # The only member of a group cannot have missed anything.
-            if len(_membership(wal, check.group).ids) > 1:
+            if len(_membership(wal, check.group).ids) > 1 and check.compares_results:
                 check.compared_to = wal.recovered(check.group).last
 
     async def check_recorded_routes(self, wal: Wal) -> None:
@@ -412,7 +448,11 @@ class MachineCheck:
         """Report the groups that will replay commands of another class, with which this class was not compared."""
         for check in self.groups if self._seconds else ():
             header = wal.results.records_of(check.group).header
-            if not header.epoch or (header.sources, header.variant) == class_identity(self._machine):
+            if (
+                check.names_code
+                or not header.epoch
+                or (header.sources, header.variant) == class_identity(self._machine)
+            ):
                 continue
             recorded = _recorded_range(wal, check.group)
             if not recorded or check.is_accepted or check.has_recorded(header):
@@ -427,16 +467,21 @@ class MachineCheck:
                 "have changed. Check your data, then run `raftlog accept`",
             )
 
-    async def compare_received(self, wal: Wal, groups: Sequence[GroupId]) -> None:
+    async def compare_received(
+        self, wal: Wal, groups: Sequence[GroupId], decided: Collection[GroupId] = ()
+    ) -> None:
         """Compare the classes on the entries that some `pending` groups have received since startup.
+
+        The groups that have `decided` on the class already are not compared.
 
         Raises:
             CannotServe: the classes behave differently. The next start repeats the check.
         """
         checks = [check for check in self.groups if check.group in groups]
-        async with self._comparison(checks[0]) as session:
-            if session is not None:
-                await self._compare_missed(session, wal, checks)
+        if compared := [check for check in checks if check.group not in decided]:
+            async with self._comparison(compared[0]) as session:
+                if session is not None:
+                    await self._compare_missed(session, wal, compared)
         for check in checks:
             check.compared_to = None
             if check.group in wal.groups():
@@ -505,18 +550,20 @@ class MachineCheck:
         history = self._history(wal, check.group, check.compared_to or 0, max_entries)
         if self._start.compared_entries is not None and history.stretches:
             self._start.compared_entries += wal.recovered(check.group).last - history.stretches[0].first + 1
-        outcome = await session.run(check, _CLASS, session.comparison.compare, check.before, history)
+        outcome = await session.run(
+            check, _CLASS, session.comparison.compare, check.before, history, check.compares_results
+        )
         if outcome is None or check.group not in wal.groups():
             return
         if outcome.difference:
-            raise check.rejection(outcome.difference, check.name)
+            raise check.rejection(outcome.difference, check.name, is_behavior=outcome.is_behavior)
         check.log("the changed class behaves like the previous class", commands=outcome.commands)
 
     async def _check_alone(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> None:
         """If the old class cannot run, check the new class against the snapshot and the recorded results."""
         from raftlog.upgrade.process_comparison import ClassUnusable
 
-        if not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
+        if check.names_code or not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
             return
         history = self._history(wal, check.group, 0)
         recorded = _recorded_results(wal, check, self._seconds / len(self.groups))

@@ -372,14 +372,19 @@ class Database:
         """
 
         def run(context: Context) -> None:
-            activity.is_migrating = True
+            was_migrating, activity.is_migrating = activity.is_migrating, True
             try:
                 work(context)
             finally:
-                activity.is_migrating = False
+                activity.is_migrating = was_migrating
 
         activity = self._activity
         self.command(run, context)
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether a migration is running."""
+        return self._activity.is_migrating
 
     def commit(self) -> None:
         """Commit the shared transaction, which makes all commands so far visible to other connections.

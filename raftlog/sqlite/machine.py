@@ -279,6 +279,9 @@ class SqlMachine(Machine):
         if self._functions_at(version):
             # The level of the last command may lag on some replicas, but every node that loads this class has it.
             context.level = max(context.level, PROGRAM_FUNCTIONS)
+        if database.is_migrating:  # `migrate_in_transaction` has lifted the limits, and undoes a failure
+            database.migrate(migrate, context)
+            return
         if self.sql_functions or previous_functions:
             database.finish_commands()
         database.set_limits(sys.maxsize, sys.maxsize)
@@ -289,6 +292,30 @@ class SqlMachine(Machine):
             raise
         finally:
             database.set_limits(self.max_steps, self.max_growth)
+
+    def migrate_in_transaction(self, migrate: Callable[[], None]) -> None:
+        """Run the `migrate` methods and the scripts of all later classes in one transaction without limits."""
+        database = self.db
+        functions, limits = database.functions, (database.max_steps, database.max_growth)
+
+        def restore_settings() -> None:
+            database.set_functions(functions)
+            database.max_query_temp_bytes = self.max_query_temp_bytes
+            database.reserve_user_version(bool(self.migrations))
+
+        def run(_: Context) -> None:
+            restore_settings()  # an earlier attempt may have got further
+            migrate()
+
+        database.finish_commands()
+        database.set_limits(sys.maxsize, sys.maxsize)
+        try:
+            database.migrate(run, database.context)
+        except BaseException:
+            restore_settings()
+            raise
+        finally:
+            database.set_limits(*limits)
 
     def _enable_functions(self, version: int) -> None:
         """Enable the SQL functions of `version`, except those whose migration has failed."""

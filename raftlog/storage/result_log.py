@@ -18,6 +18,7 @@ from typing import Final
 import msgspec
 from xxhash import xxh3_64_intdigest
 
+from raftlog.core.deployment import Code
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Term
 from raftlog.storage.directory.identity import DirectoryIdentity
@@ -65,6 +66,10 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The index of the entry of `fault`."""
     is_fetching: bool = False
     """Whether a peer's snapshot may have replaced the recorded state, in which case the records are void."""
+    first_code: Code | None = None
+    """The first code that the log has named, as far as this node knows. Records then outlast a change of `sources`."""
+    accepted_to: Index = 0
+    """The index up to which an operator has accepted a replay that differs from the digests in the log."""
 
 
 class ResultRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

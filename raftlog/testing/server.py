@@ -14,9 +14,10 @@ from typing import Any, TypeVar
 from raftlog.admin.methods import AdminMethod
 from raftlog.admin.port import AdminPort, Forbidden, error_for_status
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import ClusterId
+from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
+from raftlog.node.codes import Codes
 from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.server.access import Access, Caller, Permit
@@ -80,6 +81,8 @@ class SimPorts(Ports):
         """A real, empty folder for state machines that keep their state in files."""
         self.access_list: Path | None = None
         self.builder: SnapshotBuilder | None = None
+        self.declared_codes: Codes | None = None
+        """The identities of the host's classes. Without them, the log names no code."""
         self.free_bytes: Callable[[], int | None] = lambda: None
 
     def open_disk(self) -> Disk:
@@ -93,6 +96,12 @@ class SimPorts(Ports):
 
     def scratch(self, folder: Path | None) -> Path | None:
         return self.scratch_folder
+
+    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
+        return self.declared_codes
+
+    def pinned_imports(self) -> AbstractContextManager[object]:
+        return nullcontext()
 
     def access(self) -> Access:
         return Access(self.access_list)

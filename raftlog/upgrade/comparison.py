@@ -5,6 +5,7 @@ Results, states and the responses to sample queries are compared. `queries_of_bo
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import starmap
 from typing import Any, Literal, Protocol
 
 import msgspec
@@ -70,6 +71,11 @@ class BehaviorChange(msgspec.Struct, frozen=True):
     reason: str = ""
 
     @property
+    def is_behavior(self) -> bool:
+        """Whether the new version only acts differently, and keeps the old version's data."""
+        return self.kind not in ("renamed", "restore")
+
+    @property
     def query(self) -> str:
         """The wire id of the query whose result differs; empty if the difference is not in a query."""
         return self.difference.query if self.difference is not None else ""
@@ -105,6 +111,18 @@ class Comparison:
         while (finding := self._find()) is not None and finding.kind == "unsteady" and finding.query:
             self._queries = [query for query in self._queries if method_name_in(query) != finding.query]
         return finding
+
+    def find_loss(self) -> BehaviorChange | None:
+        """Return the first sign that the new version cannot keep the old version's data, whatever its results."""
+        ends = [0, len(self._commands)]
+        was = self._replay(0, ends)
+        try:
+            now = self._replay(1, ends)
+        except SnapshotRefused as error:
+            return BehaviorChange("restore", reason=str(error))
+        pairs = list(zip(was.states, now.states, strict=False))[0 if self._from_snapshot else 1 :]
+        rename = next(filter(None, starmap(self._find_rename, pairs)), None)
+        return None if rename is None else BehaviorChange("renamed", rename=rename)
 
     def _find(self) -> BehaviorChange | None:
         ends = [0, len(self._commands)]

@@ -73,6 +73,8 @@ class CheckOutcome(msgspec.Struct, frozen=True):
     """The number of commands that were compared."""
     difference: str
     """The first difference with its cause and remedy; empty if there is none."""
+    is_behavior: bool = False
+    """Whether the difference is in what the class does, and not in the data that it keeps."""
 
 
 class GroupHistory(msgspec.Struct, frozen=True):
@@ -108,7 +110,7 @@ class ProcessComparison:
         """Whether there is time only for a short check of each remaining group."""
         self._is_stopped = False
 
-    def compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
+    def compare(self, before: Path, history: GroupHistory, results_matter: bool = True) -> CheckOutcome:
         """Replay a group's commands through the class stored in the folder `before` and through the current class.
 
         Raises:
@@ -116,7 +118,7 @@ class ProcessComparison:
                 early.
         """
         try:
-            return self._compare(before, history)
+            return self._compare(before, history, results_matter)
         except _FAILURES as error:
             if self._compared is not None:
                 if self.is_late or self._is_stopped:  # there was no time for more
@@ -257,7 +259,7 @@ class ProcessComparison:
     def _commands(self, history: GroupHistory, version: int) -> list[RecordedCommand]:
         return recorded_commands(self._directory, history.group, history.stretches, history.in_force, version)
 
-    def _compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
+    def _compare(self, before: Path, history: GroupHistory, results_matter: bool) -> CheckOutcome:
         max_bytes = _MAX_LATE_SNAPSHOT_BYTES if self.is_late else MAX_SNAPSHOT_BYTES
         is_too_large = history.snapshot is not None and history.snapshot.size > max_bytes
         snapshot = None if is_too_large else history.snapshot
@@ -267,7 +269,7 @@ class ProcessComparison:
         for sample in (*([membership, *rest[-count:]] for count in _SHORT_PASSES), commands):
             usable = without_failing(self._old, sample, from_snapshot=snapshot is not None)
             comparison = Comparison(self._old, self._new, usable, from_snapshot=snapshot is not None)
-            finding = comparison.find()
+            finding = comparison.find() if results_matter else comparison.find_loss()
             if finding is not None:
                 text = describe(
                     comparison, finding, lambda command: f"entry {command.index}, command {command.ordinal}"
@@ -276,7 +278,7 @@ class ProcessComparison:
                     raise NotCompared(text)
                 if finding.kind == "start" and is_too_large:
                     raise NotCompared("its snapshot is too large to load, and its initial state has changed")
-                return CheckOutcome(comparison.count - 1, text)
+                return CheckOutcome(comparison.count - 1, text, finding.is_behavior)
             self._compared = comparison.count - 1
             if self.is_late or len(sample) == len(commands):
                 break

@@ -186,6 +186,7 @@ class Replayer:
             versions=self._versions,
             folder=self.folder,
             on_fault=lambda fault: self._faults.append(describe_error(fault.cause)),
+            checks_code=False,
         )
         if self._snapshot is not None and from_snapshot:
             applier.restore(self._snapshot())

@@ -1,33 +1,32 @@
-"""Stores a state machine's source code in the data directory, to compare a changed class with the old one.
+"""Stores a state machine's source code in the data directory, so that the node can run and compare earlier code.
 
     code/<fingerprint>/class.json       the module and name of the class, and the list of stored modules
     code/<fingerprint>/<module>.py      the source of each module
-    code/<fingerprint>/last-run         empty; modified whenever the class starts
+    code/<fingerprint>/last-run         empty; modified whenever the class comes into force
+    code/dropped-<index>.msgpack        the attributes from before a switch that dropped some of them
 
 Groups other than 0 use `code-<group>`. Every node routes the calls of a sharded state machine, even without a replica,
-and keeps that class in `code-shards-<first group>` too. A node stores the sources once the class has passed its
-checks.
+and keeps that class in `code-shards-<first group>` too. A node stores the sources before it offers the class
+to its groups, and marks them as run once the class has passed its checks and is in force.
 """
 
 import os
 import re
 import shutil
-import sys
-from collections.abc import Sequence
 from contextlib import suppress
 from copy import copy
 from difflib import SequenceMatcher
-from importlib.abc import Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec
-from importlib.util import spec_from_loader
+from importlib import import_module
+from itertools import chain
 from pathlib import Path
-from types import ModuleType
 
 import msgspec
 
+from raftlog.core.deployment import Code
 from raftlog.core.group_list import GroupList
-from raftlog.core.ids import META_GROUP, GroupId, NodeId
-from raftlog.machine.applying.fingerprint import digest_of, sources
+from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
+from raftlog.machine.applying.fingerprint import digest_of, own_fingerprint
+from raftlog.machine.applying.sources import Source, code_of, pin_for_good, sources_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_file
 from raftlog.util.stray_files import list_folder
@@ -41,8 +40,11 @@ _FINGERPRINT = re.compile("[0-9a-f]{16}")
 _UNFINISHED = "unfinished"
 _MAX_CLASSES = 5
 """The max number of stored classes. The least recently run class is removed first."""
-_EXCLUDED_PACKAGES = ("statemachines", "jepsen_like", "__main__")
-"""The packages that are not stored, because they are not the user's code or cannot be imported again."""
+_SCRIPT = "__stored_main__"
+"""The name under which a stored script is imported, so that it does not start its node."""
+_MAIN_GUARD = re.compile(
+    r"""^if +(__name__ *== *["']__main__["']|["']__main__["'] *== *__name__) *:""", re.MULTILINE
+)
 
 
 class StoredModule(msgspec.Struct, frozen=True):
@@ -63,6 +65,12 @@ class StoredClass(msgspec.Struct, frozen=True):
     modules: tuple[StoredModule, ...]
     have_run: tuple[str, ...] = ()
     """Each class of these sources that has run, as `module:name`. Empty if an earlier release has stored them."""
+    offered: tuple[Code, ...] = ()
+    """Each class of these sources that the node was started with."""
+
+    @property
+    def is_only_offered(self) -> bool:
+        return bool(self.offered) and not self.have_run
 
 
 class CodeUnusable(Exception):
@@ -80,9 +88,9 @@ class SourceStore:
         self._folder = _folder_of(directory, group)
         self._machine = machine
         self._spec = f"{machine.__module__}:{machine.__qualname__}"
-        self._sources = _users_sources(machine)
-        texts = [(module.__name__, source) for module, source in self._sources]
-        self.name = digest_of(texts).hexdigest() if texts else ""
+        self._code = code_of(machine)
+        self._sources = sources_of(machine).modules if _has_sources(machine) else ()
+        self.name = self._code.id if self._sources else ""
         """The fingerprint of the current class's sources; empty if the class has no sources that can be stored."""
 
     def for_group(self, group: GroupId) -> "SourceStore":
@@ -105,7 +113,8 @@ class SourceStore:
         If the store is unreadable, returns a folder from which no class loads, so that the check reports its failure.
         """
         try:
-            folders = _by_age(self._folder) if self.name and not self._has_run() else []
+            is_comparable = self.name and self._machine.__module__ != "__main__"
+            folders = _by_age(self._folder) if is_comparable and not self._has_run() else []
         except OSError:
             return self._folder
         return folders[-1] if folders else None
@@ -116,34 +125,42 @@ class SourceStore:
         with suppress(OSError):
             if _by_age(self._folder):
                 return False
-        return bool(self.name)
+        return bool(self.name) and self._machine.__module__ != "__main__"
 
     def _has_run(self) -> bool:
-        index = self._read_index()
-        if index is not None and index.have_run:
-            return self._spec in index.have_run
-        return (self._folder / self.name).exists()
-
-    def _read_index(self) -> StoredClass | None:
-        with suppress(OSError, ValueError):
-            return msgspec.json.decode((self._folder / self.name / _INDEX).read_bytes(), type=StoredClass)
-        return None
+        # Releases before 0.5.0 named the folder after the modules that were imported, which may be fewer.
+        for name in (self.name, own_fingerprint(self._machine)):
+            index = _read_index(self._folder / name)
+            if index is not None and index.offered:
+                if name == self.name and self._spec in index.have_run:
+                    return True
+            elif (self._folder / name).exists():
+                return index is None or not index.have_run or self._spec in index.have_run
+        return False
 
     def changes_since(self, stored_folder: Path) -> list[str]:
         """Return where each change since the stored class begins, such as `shop.py:12`. New modules are skipped."""
         locations = []
-        for module, source in self._sources:
+        for source in self._sources:
             with suppress(OSError, ValueError):
-                old = (stored_folder / f"{module.__name__}.py").read_text(encoding="utf-8").splitlines()
-                matcher = SequenceMatcher(None, old, source.splitlines(), autojunk=False)
+                old = (stored_folder / f"{source.name}.py").read_text(encoding="utf-8").splitlines()
+                matcher = SequenceMatcher(None, old, source.text.splitlines(), autojunk=False)
                 starts = (
                     new_line for operation, _, _, new_line, _ in matcher.get_opcodes() if operation != "equal"
                 )
-                locations += [f"{Path(module.__file__ or '').name}:{start + 1}" for start in starts]
+                locations += [f"{Path(source.file).name}:{start + 1}" for start in starts]
         return locations
 
+    def offer(self) -> None:
+        """Store the current class's sources, so that a later start can run whatever this class is about to apply.
+
+        Raises:
+            OSError: the sources cannot be written.
+        """
+        self._update(has_run=False)
+
     def store(self) -> None:
-        """Store the current class's sources if necessary, mark it as last run, and remove the oldest classes.
+        """Store the current class's sources, mark the class as last run, and remove the oldest classes.
 
         Raises:
             OSError: the sources cannot be written.
@@ -151,43 +168,109 @@ class SourceStore:
         if not self.name:
             return
         target = self._folder / self.name
-        if not target.exists():
-            self._write(target)
-        elif (index := self._read_index()) is not None and index.have_run[-1:] != (self._spec,):
-            earlier = index.have_run or (f"{index.module}:{index.path}",)
-            (self._write_index(earlier) / _INDEX).replace(target / _INDEX)
-            shutil.rmtree(self._folder / _UNFINISHED, ignore_errors=True)
+        self._update(has_run=True)
         (target / _LAST_RUN).touch(self._mode & 0o666)
         os.utime(target)  # for earlier releases
-        for old in _by_age(self._folder)[:-_MAX_CLASSES]:
+        have_run = _by_age(self._folder)
+        only_offered = [folder for folder in _stored_classes(self._folder) if folder not in have_run]
+        for old in (*have_run[:-_MAX_CLASSES], *only_offered[:-_MAX_CLASSES]):
             shutil.rmtree(old, ignore_errors=True)
 
-    def _write(self, target: Path) -> None:
-        unfinished = self._write_index(())
-        for module, source in self._sources:
-            _write_file(
-                unfinished / f"{module.__name__}.py", source.encode(errors="surrogatepass"), self._mode
-            )
+    def _update(self, *, has_run: bool) -> None:
+        """Write the sources or the index, unless they say this already. Damaged sources are replaced."""
+        target = self._folder / self.name
+        old = _read_index(target) if self.name else None
+        have_run = (
+            () if old is None else old.have_run or (() if old.offered else (f"{old.module}:{old.path}",))
+        )
+        if has_run:
+            have_run = *(spec for spec in have_run if spec != self._spec), self._spec
+        index = StoredClass(
+            self._machine.__module__,
+            self._machine.__qualname__,
+            tuple(StoredModule(source.name, source.file, source.is_package) for source in self._sources),
+            have_run,
+            tuple(dict.fromkeys((*(old.offered if old else ()), self._code))),
+        )
+        if old is not None and old.have_run and not has_run:  # a comparison loads the class that ran last
+            index = msgspec.structs.replace(index, module=old.module, path=old.path)
+        is_intact = old is not None and (has_run or _is_intact(target, old))
+        if not self.name or (index == old and is_intact):
+            return
+        mode, unfinished = self._mode, self._folder / _UNFINISHED
+        shutil.rmtree(unfinished, ignore_errors=True)
+        self._folder.mkdir(mode=mode, exist_ok=True)
+        unfinished.mkdir(mode=mode)
+        _write_file(unfinished / _INDEX, msgspec.json.format(msgspec.json.encode(index)), mode)
+        if is_intact:
+            (unfinished / _INDEX).replace(target / _INDEX)
+            unfinished.rmdir()
+            _sync_folders(target)
+            return
+        for source in self._sources:
+            _write_file(unfinished / f"{source.name}.py", source.text.encode(errors="surrogatepass"), mode)
+        shutil.rmtree(target, ignore_errors=True)
         unfinished.rename(target)
+        _sync_folders(target, self._folder, self._folder.parent)
 
     @property
     def _mode(self) -> int:
         return self._folder.parent.stat().st_mode & 0o777
 
-    def _write_index(self, earlier: Sequence[str]) -> Path:
-        """Return a new temporary folder with the index. `earlier` are the classes of these sources that have run."""
-        mode, unfinished = self._mode, self._folder / _UNFINISHED
-        shutil.rmtree(unfinished, ignore_errors=True)
-        self._folder.mkdir(mode=mode, exist_ok=True)
-        unfinished.mkdir(mode=mode)
-        modules = tuple(
-            StoredModule(module.__name__, module.__file__ or "", hasattr(module, "__path__"))
-            for module, _ in self._sources
-        )
-        have_run = *(spec for spec in earlier if spec != self._spec), self._spec
-        index = StoredClass(self._machine.__module__, self._machine.__qualname__, modules, have_run)
-        _write_file(unfinished / _INDEX, msgspec.json.format(msgspec.json.encode(index)), mode)
-        return unfinished
+
+def _read_index(folder: Path) -> StoredClass | None:
+    with suppress(OSError, ValueError):
+        return msgspec.json.decode((folder / _INDEX).read_bytes(), type=StoredClass)
+    return None
+
+
+def _read_sources(folder: Path, index: StoredClass) -> list[Source]:
+    """Return the stored modules. Raises CodeUnusable."""
+    try:
+        texts = [
+            (folder / f"{each.name}.py").read_bytes().decode(errors="surrogatepass") for each in index.modules
+        ]
+    except (OSError, ValueError) as error:
+        raise CodeUnusable(f"the sources in {folder} cannot be read: {error}") from error
+    sources = [
+        Source(each.name, each.file, text, each.is_package)
+        for each, text in zip(index.modules, texts, strict=True)
+    ]
+    if digest_of((source.name, source.text) for source in sources).hexdigest() != folder.name:
+        raise CodeUnusable(f"the sources in {folder} are damaged")
+    return sources
+
+
+def _is_intact(folder: Path, index: StoredClass) -> bool:
+    with suppress(CodeUnusable):
+        return bool(_read_sources(folder, index))
+    return False
+
+
+def find_stored_code(directory: Path, group: GroupId, code: Code) -> tuple[Path, str] | None:
+    """Return the folder and the spec of the newest stored class that may run a code, preferably the group's own."""
+    own = _folder_of(directory, group)
+    for parent in chain([own], directory.glob(f"{FOLDER}*")):
+        with suppress(OSError):
+            for folder in reversed([*_stored_classes(parent), *_by_age(parent)]):
+                index = _read_index(folder)
+                for offered in index.offered if index else ():
+                    if offered.may_run(code) and index and _is_intact(folder, index):
+                        return folder, offered.spec
+    return None
+
+
+def store_dropped(directory: Path, group: GroupId, index: Index, attributes: bytes) -> Path:
+    """Store the attributes from before a switch, remove the oldest such files, and return the file. Raises OSError."""
+    folder, mode = _folder_of(directory, group), directory.stat().st_mode & 0o777
+    folder.mkdir(mode=mode, exist_ok=True)
+    file = folder / f"dropped-{index:012}.msgpack"
+    file.unlink(missing_ok=True)
+    _write_file(file, attributes, mode)
+    _sync_folders(folder)
+    for old in sorted(folder.glob("dropped-*.msgpack"))[:-_MAX_CLASSES]:
+        old.unlink()
+    return file
 
 
 def _folder_of(directory: Path, group: GroupId) -> Path:
@@ -201,7 +284,11 @@ def read_stored_sources(
     with suppress(OSError, ValueError):
         newest = _by_age(_folder_of(directory, group))[-1:]
         files = {name: (folder / name).read_bytes() for folder in newest for name in _file_names(folder)}
-        if msgspec.json.decode(files.get(_INDEX, b""), type=StoredClass).module == machine.__module__:
+        if (
+            msgspec.json.decode(files.get(_INDEX, b""), type=StoredClass).module
+            == machine.__module__
+            != "__main__"
+        ):
             return newest[0].name, files
     return "", {}
 
@@ -212,10 +299,19 @@ def _file_names(folder: Path) -> list[str]:
     return [_INDEX, *(f"{module.name}.py" for module in index.modules)]
 
 
-def _by_age(folder: Path) -> list[Path]:
-    """Return the folders of the stored classes, least recently run first. Raises OSError."""
+def _stored_classes(folder: Path) -> list[Path]:
+    """Return the folders of all stored classes, oldest first. Raises OSError."""
     classes = [path for path in list_folder(folder) if _FINGERPRINT.fullmatch(path.name) and path.is_dir()]
     return sorted(classes, key=lambda path: _dated_by(path).stat().st_mtime_ns)
+
+
+def _by_age(folder: Path) -> list[Path]:
+    """Return the folders of the classes that have run, least recently run first. Raises OSError."""
+    return [
+        path
+        for path in _stored_classes(folder)
+        if not ((index := _read_index(path)) and index.is_only_offered)
+    ]
 
 
 def _dated_by(folder: Path) -> Path:
@@ -250,65 +346,54 @@ def _write_file(file: Path, content: bytes, mode: int) -> None:
         sync_file(descriptor)
 
 
-def _users_sources(machine: type[StateMachine]) -> list[tuple[ModuleType, str]]:
-    """Return the user's own modules with their sources; empty if the class itself is not defined in one of them."""
-    modules = [
-        pair for pair in sources(machine) if pair[0].__name__.partition(".")[0] not in _EXCLUDED_PACKAGES
-    ]
-    return modules if any(module.__name__ == machine.__module__ for module, _ in modules) else []
+def _sync_folders(*folders: Path) -> None:
+    for folder in folders:
+        descriptor = os.open(folder, os.O_RDONLY)
+        try:
+            sync_file(descriptor)
+        finally:
+            os.close(descriptor)
 
 
-def load_stored_class(folder: Path) -> type[StateMachine]:
+def _has_sources(machine: type[StateMachine]) -> bool:
+    """Return whether the class's own module can be stored. A script without a main guard would start its node."""
+    own = next((source for source in sources_of(machine).modules if source.name == machine.__module__), None)
+    return own is not None and (own.name != "__main__" or _MAIN_GUARD.search(own.text) is not None)
+
+
+def can_load_again(machine: type[StateMachine]) -> bool:
+    """Return whether `load_stored_class` can be expected to find the class in its stored sources."""
+    return _has_sources(machine) and "<" not in machine.__qualname__ and machine.__module__ != "__main__"
+
+
+def load_stored_class(folder: Path, spec: str = "") -> type[StateMachine]:
     """Import a stored class and return it. The process must not have imported the class's modules yet.
 
-    Modules that are not stored are imported from their installed location, and may have changed since.
+    `spec` names the class as `module:Class`; by default it is the class that ran last. Modules that are not stored are
+    imported from their installed location, and may have changed since.
 
     Raises:
         CodeUnusable: the sources are missing or damaged, or the import fails.
     """
     try:
         index = msgspec.json.decode((folder / _INDEX).read_bytes(), type=StoredClass)
-        texts = {
-            module.name: (folder / f"{module.name}.py").read_bytes().decode(errors="surrogatepass")
-            for module in index.modules
-        }
     except (OSError, ValueError) as error:
         raise CodeUnusable(f"the sources in {folder} cannot be read: {error}") from error
-    if digest_of(texts.items()).hexdigest() != folder.name:
-        raise CodeUnusable(f"the sources in {folder} are damaged")
-    sys.meta_path.insert(0, _Finder({module.name: module for module in index.modules}, texts))
+    sources = _read_sources(folder, index)
+    module, _, path = (spec or f"{index.module}:{index.path}").partition(":")
+    pin_for_good(
+        msgspec.structs.replace(source, name=_SCRIPT) if source.name == "__main__" else source
+        for source in sources
+    )
     try:
         with importing_machine():
-            loaded: object = __import__(index.module, fromlist=["*"])
-        for name in index.path.split("."):
+            loaded: object = import_module(_SCRIPT if module == "__main__" else module)
+        for name in path.split("."):
             loaded = getattr(loaded, name)
     except (Exception, SystemExit) as error:
         raise CodeUnusable(
             f"the class before the change cannot be imported any more: {type(error).__name__}: {error}"
         ) from error
-    assert isinstance(loaded, type), f"{loaded} is not a class"
-    assert issubclass(loaded, StateMachine), f"{loaded} is not a state machine class"
+    if not (isinstance(loaded, type) and issubclass(loaded, StateMachine)):
+        raise CodeUnusable(f"{module}:{path} is no longer the class of a state machine")
     return loaded
-
-
-class _Finder(MetaPathFinder, Loader):
-    """An import hook that loads modules from their stored sources."""
-
-    def __init__(self, modules: dict[str, StoredModule], texts: dict[str, str]) -> None:
-        self._modules = modules
-        self._texts = texts
-
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        if (stored := self._modules.get(name)) is None:
-            return None
-        spec = spec_from_loader(name, self, origin=stored.file, is_package=stored.is_package)
-        if spec is not None and spec.submodule_search_locations is not None:
-            spec.submodule_search_locations.append(str(Path(stored.file).parent))
-        return spec
-
-    def exec_module(self, module: ModuleType) -> None:
-        stored = self._modules[module.__name__]
-        module.__file__ = stored.file
-        exec(compile(self._texts[stored.name], stored.file, "exec"), vars(module))  # noqa: S102 - it ran here before

@@ -23,7 +23,7 @@ STORED = """
     raftlog.client.cluster_file:ClusterFile raftlog.core.entry:Command raftlog.core.entry:AuthenticatedCommand
     raftlog.machine.idempotency:_Chunk raftlog.machine.saving.stream_format:SnapshotHead
     raftlog.machine.sessions:_Row raftlog.machine.sessions:_OwnedRow raftlog.machine.timer_table:_Chunk
-    raftlog.machine.outbox:_Chunk
+    raftlog.machine.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
     raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
     raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries

@@ -33,6 +33,7 @@ from raftlog.cli.parameters import (
     SizeType,
 )
 from raftlog.core.settings import Settings
+from raftlog.machine.applying.sources import pinned_imports
 from raftlog.node.membership.removal import Removed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server import Address, BadMachine, BadOptions, CannotServe, ServeOptions
@@ -245,8 +246,9 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "--accept-code",
     metavar="CODE",
     default="",
-    help="Accept the changed class with this fingerprint, even though recorded commands now behave differently. "
-    "Separate several fingerprints with commas.",
+    help="`results` approves every change of what commands do. A fingerprint approves that code, even if it loses "
+    "data or cannot verify its state. `settings` says that constants which differ from other nodes' belong to this "
+    "host. Separate several values with commas.",
 )
 @retention_options
 @click.option(
@@ -304,6 +306,7 @@ def command(
         )
     try:
         refuse_optimised()
+        click.get_current_context().with_resource(pinned_imports())
         (name, first), *further = find_machines(machine).items()
         served = ServeOptions(
             machine=first,

@@ -144,7 +144,7 @@ class LeadershipTransfer:
 
     # -- the pending transfer
 
-    def start(self, target: NodeId | None) -> TransferAnswer:
+    def start(self, target: NodeId | None, *, even_if_unfit: bool = False) -> TransferAnswer:
         """Begin a transfer to `target`, or to the best voter if `target` is None."""
         state = self._state
         if self.pending is not None:
@@ -156,7 +156,11 @@ class LeadershipTransfer:
             return TransferRefused(
                 f"the leader knows of no vote of {subject}, or has not heard from it lately"
             )
-        if best is not None and self._progress[chosen].unfit > self._progress[best].unfit:
+        if (
+            best is not None
+            and not even_if_unfit
+            and self._progress[chosen].unfit > self._progress[best].unfit
+        ):
             problem = "would be a poor leader now, because of its disk or its state"
             return TransferRefused(f"node {chosen:016x} {problem}; {best:016x} would not")
         self.pending = PendingTransfer(chosen, state.now + state.settings.election_timeout)
@@ -169,6 +173,7 @@ class LeadershipTransfer:
             lambda node: self._is_eligible(node) and not self._progress[node].unfit
         )
         idle = self.pending is None and not self._state.membership.joint and term_committed
+        idle = idle and not self._state.holds_log
         if target is not None and idle and self._progress[target].match_index >= self._state.committed:
             self.start(target)
 

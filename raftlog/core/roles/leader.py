@@ -103,6 +103,8 @@ class Leader(Role):
         self._unapplied: deque[tuple[Index, int]] = deque()
         """The index and size of each entry that this leader created and has not applied yet."""
         self._unapplied_bytes = 0
+        self._announced: Index = 0
+        """The index of a no-op whose commit some follower has yet to learn of, or 0."""
         self._disk_lag = DiskLag()
         state.fence.outdated = False  # followers adopt the leader's state
         self.term_start: Index = 0
@@ -125,15 +127,22 @@ class Leader(Role):
 
     def enter(self) -> Transition | None:
         """Append a no-op and send the first heartbeat."""
-        self.state.led_term = self.state.term
-        begins_history = self.state.log.last.index + 1 == self.state.membership.new_history_at
-        self.term_start = self._create(EntryKind.NO_OP, NEW_HISTORY if begins_history else b"").index
+        state = self.state
+        state.led_term = state.term
+        payload = NEW_HISTORY if state.log.last.index + 1 == state.membership.new_history_at else b""
+        if state.prepared_switch is not None and state.prepared_switch[0] == state.log.last:
+            payload += state.prepared_switch[1]
+        self.term_start = self._create(EntryKind.NO_OP, payload).index
         self._heartbeat()
         return None
 
     def _term_committed(self) -> bool:
         """Return whether an entry of this term is committed. Until then the leader's commit index may be stale."""
         return self.state.committed >= self.term_start
+
+    @property
+    def _is_log_frozen(self) -> bool:
+        return self._transfer.pending is not None or self.state.holds_log
 
     def _first_of_term(self) -> Index:
         return self.term_start
@@ -173,7 +182,7 @@ class Leader(Role):
             self._reconfiguration.forget_removed()
             self._heartbeat()
             self._continue_change()
-            if self._transfer.pending is None:
+            if not self._is_log_frozen:
                 self.states.proceed()
             self._transfer.start_by_priority(term_committed=self._term_committed())
         return None
@@ -182,7 +191,7 @@ class Leader(Role):
         """Return whether this leader can expect to be re-elected at once, without interrupting a transfer or change."""
         state = self.state
         is_settled = state.committed >= max(self.term_start, state.memberships[-1].index)
-        return is_settled and self._transfer.pending is None and state.may_campaign and not state.unfit
+        return is_settled and not self._is_log_frozen and state.may_campaign and not state.unfit
 
     def _yield_to_faster_disk(self, reason: str) -> Transition:
         """Mark the local disk as slow, and step down in favour of the best voter."""
@@ -436,9 +445,18 @@ class Leader(Role):
         if advanced and message.match > self.state.log.durable and not self._disk_lag.sampling:
             if (quorum_index := self._durable_without_self()) > self.state.log.durable:
                 self._disk_lag.begin(quorum_index, self.state.now)
+        if advanced:
+            self._announce_commit()
         pending = self._transfer.pending
         if advanced and pending is not None and pending.target == message.sender:
             self._transfer.proceed()
+
+    def _announce_commit(self) -> None:
+        """Send a heartbeat without delay while followers wait for the commit of the driver's last no-op."""
+        if 0 < self._announced <= self.state.committed:
+            self._heartbeat()
+            if self.state.log.last.index > self._announced or not self.state.holds_log:
+                self._announced = 0
 
     def _heartbeat_acked(self, message: HeartbeatAck, progress: Progress) -> None:
         """Record the status in a follower's heartbeat response, and retry a lost snapshot offer or append."""
@@ -483,11 +501,7 @@ class Leader(Role):
 
     def compare_states(self) -> Proposal:
         """Start a comparison of all replicas' whole states, unless a leadership transfer is in progress."""
-        return (
-            Busy(self.state.settings.heartbeat)
-            if self._transfer.pending is not None
-            else self.states.request()
-        )
+        return Busy(self.state.settings.heartbeat) if self._is_log_frozen else self.states.request()
 
     def state_digested(self, digest: StateDigest) -> Transition | None:
         """Add the leader's own whole-state digest to the comparison, and step down if a quorum differs."""
@@ -504,6 +518,7 @@ class Leader(Role):
         state = self.state
         if state.log.durable > state.committed:
             self._advance_commit()
+            self._announce_commit()
         if self._disk_lag.too_slow(state.log.durable, state.now, state.settings.election_timeout):
             return self._yield_to_faster_disk("is far slower than those of the others")
         return self._step_down_if_removed()
@@ -532,11 +547,20 @@ class Leader(Role):
         """Append an entry, unless too much is unapplied, a transfer is pending, or too few disks have space."""
         if full := self._full_nodes():
             return NoSpace(full, self.state.settings.election_timeout)
-        if self._transfer.pending is not None:
+        if self._is_log_frozen:
             return Busy(self.state.settings.heartbeat)
         if self._unapplied_bytes + len(payload) > self.state.settings.max_unapplied:
             return Busy(self.state.settings.heartbeat)
         return Proposed(self._create(EntryKind.COMMANDS, payload).id)
+
+    def propose_no_op(self, payload: bytes) -> Proposal:
+        """Append a no-op, unless a transfer is pending. Followers learn of its commit at once."""
+        if self._transfer.pending is not None:
+            return Busy(self.state.settings.heartbeat)
+        self._thrift.expire_pause()
+        entry = self._create(EntryKind.NO_OP, payload)
+        self._announced = entry.index
+        return Proposed(entry.id)
 
     def _full_nodes(self) -> tuple[NodeId, ...]:
         """Return the nodes with full disks if they block new commands, or an empty tuple.
@@ -593,12 +617,8 @@ class Leader(Role):
         Until a leader has committed an entry of its own term, it cannot know which membership is committed (thesis
         4.1).
         """
-        if self._transfer.pending is not None or not self._term_committed():
-            reason = (
-                "is handing over"
-                if self._transfer.pending is not None
-                else "has committed nothing in its term yet"
-            )
+        if self._is_log_frozen or not self._term_committed():
+            reason = "is handing over" if self._is_log_frozen else "has committed nothing in its term yet"
             return ChangeRefused(ChangeRefusal.TOO_EARLY, f"the leader {reason}: try again")
         outcome = self._reconfiguration.begin(changes, expected, force=force)
         return (
@@ -612,7 +632,7 @@ class Leader(Role):
 
     def _continue_change(self) -> None:
         """Propose the next step of a membership change, if one is due."""
-        if not self._term_committed() or self._transfer.pending is not None:
+        if not self._term_committed() or self._is_log_frozen:
             return
         next_membership = self._reconfiguration.next_change()
         if next_membership is not None:
@@ -636,10 +656,10 @@ class Leader(Role):
     def transfer_target(self) -> NodeId | None:
         return self._transfer.target
 
-    def transfer(self, target: NodeId | None) -> TransferAnswer:
+    def transfer(self, target: NodeId | None, *, even_if_unfit: bool = False) -> TransferAnswer:
         """Stop accepting proposals, and send `TimeoutNow` to the target once the target has the whole log."""
         self._thrift.expire_pause()
-        return self._transfer.start(target)
+        return self._transfer.start(target, even_if_unfit=even_if_unfit)
 
     def timeout_now_dropped(self, target: NodeId) -> None:
         """Abort the transfer, because there is no connection to the target."""

@@ -117,6 +117,10 @@ class Role:
         """Append an entry of commands, or return why the proposal is rejected."""
         return NotLeader(self.leader)
 
+    def propose_no_op(self, payload: bytes) -> Proposal:
+        """Append an entry without commands, or return why the proposal is rejected."""
+        return NotLeader(self.leader)
+
     def compare_states(self) -> Proposal:
         """Start a comparison of all replicas' whole states, or return why the request is rejected."""
         return NotLeader(self.leader)
@@ -131,7 +135,7 @@ class Role:
         """Begin a membership change, or return why the change is rejected."""
         return NotLeader(self.leader)
 
-    def transfer(self, target: NodeId | None) -> TransferAnswer:
+    def transfer(self, target: NodeId | None, *, even_if_unfit: bool = False) -> TransferAnswer:
         """Begin a leadership transfer, or return why the transfer is rejected."""
         return NotLeader(self.leader)
 

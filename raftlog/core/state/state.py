@@ -101,6 +101,10 @@ class State:
         """Whether this node keeps the group at its command version, because its class has yet to be checked."""
         self.holds_level = False
         """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
+        self.holds_log = False
+        """Whether this node, as leader, appends only no-ops of its driver, because the state crosses to other code."""
+        self.prepared_switch: tuple[EntryId, bytes] | None = None
+        """An entry, and the payload with which this node begins its term if it is elected with that last entry."""
         self.unreproduced: Unreproduced | None = None
         """The recorded digest that this node's replay has failed to reproduce, for the leader to compare."""
         self.disputed: Unreproduced | None = None

@@ -17,10 +17,11 @@ from typing import TypeVar, cast
 import msgspec
 import xxhash
 
+from raftlog.core.deployment import MARK, Code, Deployment, Marked, Record, Switch, record_in
 from raftlog.core.digests import Origin
-from raftlog.core.entry import NEW_HISTORY, Command, CommandId, Entry, EntryKind, decode_commands
+from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import NO_GROUPS, GroupList
-from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Micros
+from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import decode_membership
 from raftlog.core.versions import (
     BEGINS_HISTORY,
@@ -42,14 +43,17 @@ from raftlog.machine.applying.faults import (
     CallInterrupted,
     FaultReport,
     LocalFailure,
+    OtherCode,
     QueryCancelled,
+    ReplayDiffers,
     Running,
     SlowCommand,
     may_be_local,
 )
 from raftlog.machine.applying.group_state import RestoredState, StateView, rebuild
 from raftlog.machine.applying.isolation import Isolation
-from raftlog.machine.applying.state_parts import digest_of_state, snapshot_version
+from raftlog.machine.applying.sources import code_of, serializer_of
+from raftlog.machine.applying.state_parts import digest_for_mark, digest_of_state, snapshot_version
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
@@ -111,7 +115,10 @@ class Applier:
 
     - `applied.index`, `applied.term` and `log_time` never decrease, except through `restore` or `reset`.
     - Equal logs give an equal `digest` on every replica.
-    - After `ApplyStopped` the state may be half changed, so only `restore` and `reset` are allowed.
+    - Once the log has named its code, an entry begins only under that code, and only if the state has the digests
+      that the log holds. Every way of building a state passes `begin`, so this is the only place that decides it.
+    - After `ApplyStopped` the state may be half changed, so only `restore` and `reset` are allowed. `OtherCode` and
+      `ReplayDiffers` leave the state as it was.
     """
 
     applied: EntryId
@@ -124,6 +131,10 @@ class Applier:
     """The feature level and command version in force after the last applied entry."""
     origin: Origin
     """The source hash of the code that produced this state, and a hash of all earlier changes of that code."""
+    deployment: Deployment | None
+    """The code in force after the last applied entry; None until the log has named one."""
+    marked: Marked | None
+    """The digests at the last mark that this state has passed."""
     _clock_offset: Micros
     """The sum of the gaps in log time between leaders, which `Context.monotonic` excludes."""
     _entry: Entry | None
@@ -152,6 +163,8 @@ class Applier:
         versions: Versions | None = None,
         skipped: Iterable[CommandId] = (),
         folder: Path | None = None,
+        code: Code | None = None,
+        checks_code: bool = True,
     ) -> None:
         """Create the state before the first entry.
 
@@ -168,6 +181,8 @@ class Applier:
             versions: the versions in force before the first entry; by default the newest that this code supports.
             skipped: the commands that operators have voted to skip. All replicas must use the same.
             folder: where a state machine may keep its files. With None, the state stays in memory.
+            code: the identity of the class; by default derived from its sources.
+            checks_code: False for a replay that is meant to run other code, and may differ from the log's digests.
 
         Raises:
             MachineRefused: the state machine has state that a snapshot would lose.
@@ -179,6 +194,13 @@ class Applier:
         """The versions in force before the first entry."""
         self.skipped = tuple(skipped)
         """The commands that operators have voted to skip."""
+        self._code = code
+        self.checks_code = checks_code
+        """Whether entries of other code are refused."""
+        self.checks_digests_after: Index = 0 if checks_code else sys.maxsize
+        """The index up to which the state may differ from the log's digests."""
+        self.digests_mark: Callable[[Index], bool] = lambda index: index > self.checks_digests_after
+        """Returns whether to digest the whole state at a mark. If not, only the running digest is checked there."""
         self._limits = limits
         self._group = group
         self._runner = CommandRunner(
@@ -219,6 +241,20 @@ class Applier:
     def group(self) -> GroupId:
         """The group whose log is applied."""
         return self._group
+
+    @property
+    def code(self) -> Code:
+        """The identity of this applier's class."""
+        return self._code or code_of(self.class_versions.newest)
+
+    def may_run(self, code: Code | None) -> bool:
+        """Return whether this applier may run the entries of a code. None stands for a log that names no code."""
+        return code is None or not self.checks_code or self.code.may_run(code)
+
+    @property
+    def has_own_state(self) -> bool:
+        """False for a state that was restored from other code, until the switch to this applier's code is applied."""
+        return self._has_own_state
 
     @property
     def emitted(self) -> Sequence[Emitted]:
@@ -355,7 +391,9 @@ class Applier:
         """Prepare to apply an entry with `advance`. No command runs yet.
 
         Raises:
-            ApplyStopped: the entry's payload is not a sequence of commands.
+            OtherCode: the entry must run under other code.
+            ReplayDiffers: the entry holds digests that this state does not have.
+            ApplyStopped: the entry's payload is malformed.
         """
         runner = self._runner
         assert runner.stopped is None, f"group {self._group} has stopped applying: {runner.stopped}"
@@ -366,6 +404,8 @@ class Applier:
         assert entry.index == self.applied.index + 1, f"entry {entry.id} came after {self.applied}"
         assert entry.term >= self.applied.term, f"the term falls from {self.applied} to {entry.id}"
         assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
+        if entry.kind is EntryKind.NO_OP or not self._has_own_state:
+            self._admit(entry)
         context = runner.context
         # Log time only measures a duration within one term. Across terms the difference comes from two hosts'
         # clocks, so the gap must not expire sessions, leases or timers.
@@ -397,6 +437,53 @@ class Applier:
             runner.timer_changes = []
         if runner.event_buffer.size:
             runner.event_buffer.clear()
+
+    def _admit(self, entry: Entry) -> None:
+        """Check an entry against the code and the digests that the log names, and adopt what the entry changes."""
+        try:
+            record = record_in(entry)
+        except ValueError as error:
+            self._runner.stopped = ApplyStopped(entry.index, 0, "payload", error)
+            raise self._runner.stopped from error
+        if record is not None:
+            self._check_digests(entry.index, record)
+        deployment = self.deployment
+        if isinstance(record, Switch):
+            number = 1 if deployment is None else deployment.number + 1
+            deployment = Deployment(record.code, entry.index, entry.log_time, record.surroundings, number)
+        elif record is not None and deployment is not None:
+            deployment = msgspec.structs.replace(deployment, surroundings=record.surroundings)
+        if deployment is self.deployment and self._has_own_state:
+            return
+        if deployment is not None and not self.may_run(deployment.code):
+            raise OtherCode(entry.index, deployment.code, self.code)
+        self._set_deployment(deployment)
+
+    def _check_digests(self, index: Index, record: Record) -> None:
+        if (logged := record.marked) is None or logged.index <= self.checks_digests_after:
+            return
+        # A state that was restored at the mark has no digest of the code that wrote it.
+        own = Marked(self.applied.index, self.digest) if self.marked is None else self.marked
+        if own.difference(logged):
+            raise ReplayDiffers(index, record, own)
+
+    def _set_deployment(self, deployment: Deployment | None) -> None:
+        self.deployment = deployment
+        self._has_own_state = deployment is None or self.may_run(deployment.code)
+        # Each entry now runs under one code on all replicas, so their states are comparable whatever came before.
+        if deployment is not None and deployment.code.id and self.origin != self.deployed_origin:
+            self.origin = self.deployed_origin
+
+    @property
+    def deployed_origin(self) -> Origin:
+        """The origin of the states of a user's class, once the log has named its code."""
+        return Origin(serializer_of(self.class_versions.newest) + 1)
+
+    def _mark(self) -> None:
+        index, deployment = self.applied.index, self.deployment
+        is_users = deployment is not None and bool(deployment.code.id)
+        state = digest_for_mark(self.machine)() if is_users and self.digests_mark(index) else None
+        self.marked = Marked(index, self.digest, state, serializer_of(self.class_versions.newest))
 
     def _skip_time(self, gap: Micros) -> None:
         """Exclude a span of log time from all durations."""
@@ -474,7 +561,7 @@ class Applier:
         that raises the level.
         """
         if self.versions.level >= BEGINS_HISTORY:
-            return entry.kind is EntryKind.NO_OP and entry.payload == NEW_HISTORY
+            return entry.begins_history
         if entry.kind is not EntryKind.MEMBERSHIP:
             return False
         membership = decode_membership(entry.payload)
@@ -516,6 +603,8 @@ class Applier:
         elif (change := runner.seal_change) is not None:
             runner.seal_change = None
             self._change_seal(change)
+        elif entry.kind is EntryKind.NO_OP and entry.payload == MARK:
+            self._mark()
 
     def _repair_timers(self, previous_level: int) -> None:
         """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""
@@ -573,7 +662,7 @@ class Applier:
             return
         self._migrating = True
         try:
-            machine = self.class_versions.migrate(self._runner.machine, versions.command_version)
+            machine = self.class_versions.migrate(self.machine, versions.command_version, versions.level)
         except (MemoryError, LocalFailure, CallInterrupted) as error:
             self._runner.stopped = ApplyStopped(
                 self.applied.index, 0, f"{self.class_versions.name}.migrate", error
@@ -706,6 +795,7 @@ class Applier:
             failed_migration=self.failed_migration,
             groups=self.group_list if self.group_list.changes else None,
             seal=self.seal,
+            deployment=self.deployment,
         )
         return StateView(
             head,
@@ -764,14 +854,25 @@ class Applier:
         """
         self.install(self.rebuild(chunks))
 
-    def rebuild(self, chunks: Iterable[bytes | SharedFile]) -> RestoredState:
-        """Build the state in a snapshot stream without touching the current state. May run in another thread."""
-        return self._isolation.run_alone(rebuild, chunks, self._group, self.class_versions, self._limits)
+    def rebuild(
+        self,
+        chunks: Iterable[bytes | SharedFile],
+        check_head: Callable[[SnapshotHead], object] = lambda head: None,
+    ) -> RestoredState:
+        """Build the state in a snapshot stream without touching the current state. May run in another thread.
+
+        `check_head` sees the stream's head first, and may raise to end the work.
+        """
+        return self._isolation.run_alone(
+            rebuild, chunks, self._group, self.class_versions, self._limits, check_head
+        )
 
     def install(self, rebuilt: RestoredState) -> None:
         """Replace the whole current state with a state that `rebuild` returned."""
         self.versions = rebuilt.versions
         self.origin = rebuilt.origin
+        self._set_deployment(rebuilt.deployment)
+        self.marked = None
         self.applied = rebuilt.at
         self._clock_offset = rebuilt.clock_offset
         self._set_log_time(rebuilt.log_time)

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 
 import msgspec
+import xxhash
 
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
@@ -77,6 +78,9 @@ class Division:
         if len(part) > 1:
             return Division({shard: self._children[shard] for shard in part}, self._shards)
         copy.digest = state_digest(copy, in_parts=False)().digest
+        # Replicas that divided the state before and after a switch would disagree about the child's code.
+        if copy.deployment is not None and copy.deployment.number > 1:
+            copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.deployment.since, copy.digest)
         return None
 
     def _keeps_timer(self, copy: Applier, part: set[int], timer: Timer) -> bool:

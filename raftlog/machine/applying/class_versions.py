@@ -4,13 +4,15 @@ Each `Applier` has one `ClassVersions` for the user's state machine.
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
+from raftlog.core.versions import LEVEL, MIGRATES_ATOMICALLY
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
-from raftlog.machine.protocols import FollowsVersion, KeepsFiles
+from raftlog.machine.protocols import FollowsVersion, KeepsFiles, MigratesInTransaction, SharesFiles
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_machine import StateMachine
@@ -59,20 +61,37 @@ class ClassVersions:
         _reach_version(machine, version)
         return machine
 
-    def migrate(self, machine: StateMachine, version: int) -> StateMachine:
+    def migrate(self, machine: StateMachine, version: int, level: int = LEVEL) -> StateMachine:
         """Migrate `machine` to the class for this command version. Return `machine` itself if its class stays.
 
+        From the feature level `MIGRATES_ATOMICALLY` on, a failure leaves `machine` as it was.
+
         Raises:
-            Exception: whatever the `migrate` method of a class raises.
+            Exception: whatever the `migrate` method of a class raises, or saving its result.
         """
-        for _, make in self._factories[
-            self._factory_index(type(machine).version) + 1 : self._factory_index(version) + 1
-        ]:
-            new = self._create(make)
-            new._succeed(machine)
-            machine = new
-        _reach_version(machine, version)
-        return machine
+        current = self._factory_index(type(machine).version)
+        successors = [make for _, make in self._factories[current + 1 : self._factory_index(version) + 1]]
+        migrated = machine
+
+        def migrate_from(old: StateMachine) -> None:
+            nonlocal migrated
+            migrated = old
+            for make in successors:
+                old, migrated = migrated, self._create(make)
+                migrated._succeed(old)
+            _reach_version(migrated, version)
+            # A state that no snapshot can hold would stop compaction, and no later code could take it over.
+            if successors and level >= MIGRATES_ATOMICALLY and not isinstance(migrated, KeepsFiles):
+                _copy_state(migrated, self._create(successors[-1]), version)
+
+        if not successors or level < MIGRATES_ATOMICALLY:
+            migrate_from(machine)
+        elif isinstance(machine, MigratesInTransaction):
+            machine.migrate_in_transaction(partial(migrate_from, machine))
+            _reach_version(migrated, version)
+        else:
+            migrate_from(_copy_state(machine, self._create(self._factories[current][1]), version - 1))
+        return migrated
 
     def failed_migration(self, machine: StateMachine, version: int) -> FailedMigration | None:
         """Return a `FailedMigration` if `machine` has an older class than this command version requires, else None."""
@@ -95,6 +114,17 @@ class ClassVersions:
             if class_version <= version
         ]
         return eligible[-1] if eligible else 0
+
+
+def _copy_state(source: StateMachine, target: StateMachine, version: int) -> StateMachine:
+    """Restore a snapshot of `source` into the new instance `target` of the same class, and return `target`."""
+    version = min(version, type(source).version)
+    _reach_version(target, version)
+    if isinstance(source, SharesFiles) and isinstance(target, SharesFiles):
+        target.restore_shared(source.write_shared(source.capture()), version)
+    else:
+        target.restore(source.write(source.capture()), version)
+    return target
 
 
 def _reach_version(machine: StateMachine, version: int) -> None:

@@ -9,8 +9,10 @@ from dataclasses import dataclass
 from types import FrameType
 from typing import NamedTuple
 
+from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
 from raftlog.core.versions import ANSWERS_INTERRUPTS
+from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
 
 ANSWERS_ALL_FAULTS = 2
@@ -44,6 +46,27 @@ class LocalFailure(BaseException):
 
     This is not an `Exception`, so that `except Exception` in the user's code does not swallow it.
     """
+
+
+class OtherCode(ApplyStopped):
+    """The entry at `index` belongs to other code than the applier's. The state is intact, and may be handed over."""
+
+    def __init__(self, index: Index, needed: Code, own: Code) -> None:
+        Exception.__init__(self, f"entry {index} must run under the code {needed}, and this is {own}")
+        self.index, self.ordinal, self.method, self.cause = index, 0, "none", RuntimeError(str(self))
+        self.needed = needed
+
+
+class ReplayDiffers(ApplyStopped):
+    """The state does not have the digests that the entry at `index` holds."""
+
+    def __init__(self, index: Index, record: Record, own: Marked) -> None:
+        assert record.marked is not None, "a record without digests cannot differ"
+        outcome = "other results" if own.difference(record.marked) == "results" else "another state"
+        Exception.__init__(self, f"the entries up to {own.index} now give {outcome} than the log records")
+        self.index, self.ordinal, self.method, self.cause = index, 0, "none", RuntimeError(str(self))
+        self.marked = record.marked
+        self.surroundings = dict(record.surroundings)
 
 
 def stops_applying(error: BaseException, level: int) -> bool:

@@ -83,8 +83,13 @@ def sources(machine: type) -> list[tuple[ModuleType, str]]:
     pairs = []
     for module in _modules(machine):
         with suppress(OSError, TypeError):  # typed at a prompt, or shipped without its source
-            pairs.append((module, inspect.getsource(module)))
+            pairs.append((module, _text_of(module)))
     return pairs
+
+
+def _text_of(module: ModuleType) -> str:
+    """Return the text that a module was loaded from if that is known, or else that of its file."""
+    return getattr(vars(module).get("__loader__"), "pinned_text", "") or inspect.getsource(module)
 
 
 def _modules(machine: type) -> tuple[ModuleType, ...]:
@@ -151,7 +156,7 @@ def _names_imported_by(module: ModuleType) -> list[str]:
     """
     imported = []
     with suppress(OSError, TypeError, SyntaxError, ImportError):
-        for statement in _parse_through_imports(inspect.getsource(module)).body:
+        for statement in _parse_through_imports(_text_of(module)).body:
             match statement:
                 case ast.Import(names=names):
                     imported += [alias.name for alias in names]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 
 import xxhash
 
+from raftlog.core.deployment import Deployment
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
@@ -69,6 +70,7 @@ class RestoredState:
     """Attributes and base classes that have their initial state, because an earlier release did not save them."""
     outbox: Outbox = field(default_factory=Outbox)
     seal: Seal | None = None
+    deployment: Deployment | None = None
 
 
 def rebuild(
@@ -76,8 +78,9 @@ def rebuild(
     group: GroupId,
     class_versions: ClassVersions,
     limits: SessionLimits | None,
+    check_head: Callable[[SnapshotHead], object] = lambda head: None,
 ) -> RestoredState:
-    """Build a new state from a snapshot stream, without touching any existing state.
+    """Build a new state from a snapshot stream, without touching any existing state. `check_head` may raise.
 
     Raises:
         SnapshotRefused: the stream is damaged, belongs to another group or state machine, or has a newer version.
@@ -86,6 +89,7 @@ def rebuild(
     head = reader.head()
     if head.group != group:
         raise SnapshotRefused(f"the snapshot is of group {head.group}, not of group {group}")
+    check_head(head)
     sessions, name = Sessions(limits), class_versions.name
     if tuple(name for name, _ in head.machines) != (sessions.name, name):
         stored_names = ", ".join(name for name, _ in head.machines)
@@ -137,6 +141,7 @@ def rebuild(
         missing,
         outbox,
         head.seal,
+        head.deployment,
     )
 
 

@@ -6,8 +6,10 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from datetime import timedelta
 from decimal import Decimal
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
@@ -68,13 +70,13 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
     return machine._predecessor is None or has_stable_digest(machine._predecessor)
 
 
-def capture_attributes(machine: StateMachine) -> Callable[[], AttributeDigest]:
+def capture_attributes(machine: StateMachine, view: Any = None) -> Callable[[], AttributeDigest]:
     """Capture a state, and return a function for any thread that digests it. Both raise if it has no encoding."""
-    view: Any = machine.capture()
+    view = machine.capture() if view is None else view
     extra_size = 0
     for name in machine._state.names if machine._state else ():
         if isinstance(value := getattr(machine, name, None), defaultdict):
-            view[name] = Encoded(_without_defaults(value))
+            view = {**view, name: Encoded(_without_defaults(value))}
             extra_size += _SORTING_BYTES * len(value)
 
     def compute() -> AttributeDigest:
@@ -85,6 +87,36 @@ def capture_attributes(machine: StateMachine) -> Callable[[], AttributeDigest]:
         return AttributeDigest(digest.intdigest(), size)
 
     return compute
+
+
+def digest_for_mark(machine: StateMachine, view: object = None) -> Callable[[], int | None]:
+    """Return a function for any thread that computes the digest which the log holds of the current state.
+
+    `view` is that state, if it is captured already. The digest is None if the state has no encoding, or if a user's
+    own `write` may encode equal states differently.
+    """
+    compute: Callable[[], int | None] = type(None)
+    with suppress(*USER_ERRORS):
+        if has_stable_digest(type(machine)):
+            digest_view = capture_attributes(machine, view)
+            compute = lambda: digest_view().digest  # noqa: E731
+        elif isinstance(machine, KeepsFiles) and isinstance(machine, ComparedInParts):
+            compute = partial(_digest_parts, machine, machine.capture())
+
+    def guarded() -> int | None:
+        with suppress(*USER_ERRORS):
+            return compute()
+        return None
+
+    return guarded
+
+
+def _digest_parts(machine: ComparedInParts, view: object) -> int:
+    digest = xxhash.xxh3_64()
+    for _, pieces in machine.state_parts(view, "whole"):
+        for piece in pieces:
+            digest.update(piece)
+    return digest.intdigest()
 
 
 def digest_attributes(machine: StateMachine) -> AttributeDigest | None:

@@ -2,7 +2,8 @@
 
     frame     kind (u8), length (u32 little-endian), payload
     HEAD      MessagePack [magic, format, group, term, index, log_time, digest, [[name, version], ...],
-              [level, command version], [code, lineage], left_out, failed migration, list of groups, extension, seal]
+              [level, command version], [code, lineage], left_out, failed migration, list of groups, extension, seal,
+              deployment]; the last is left out until the log has named its code
     PART      a chunk of the first machine, in the order of the head's list
     NEXT      empty: the parts of the next machine follow
     END       xxh3-64 (u64 little-endian) of every byte before this frame
@@ -25,6 +26,7 @@ from typing import Any, TypeVar
 import msgspec
 import xxhash
 
+from raftlog.core.deployment import Deployment
 from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
@@ -89,6 +91,7 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     extension: bytes | None = None
     """State that releases below `COMPOSES_STATE` cannot read (`ComposedState.split`). They skip this field."""
     seal: Seal | None = None
+    deployment: Deployment | None = None
 
 
 Chunk = TypeVar("Chunk", bytes, bytes | SharedFile)
@@ -108,7 +111,7 @@ def with_head(pieces: Iterable[bytes], change: Callable[[SnapshotHead], Snapshot
     """Yield a stream with a changed head, which needs neither its classes nor its files. Raises SnapshotRefused."""
     reader, digest = StreamReader(pieces), xxhash.xxh3_64()
     head = change(reader.head())
-    for frame in chain([_frame(HEAD, msgspec.msgpack.encode(head))], reader.frames(len(head.machines))):
+    for frame in chain([_head_frame(head)], reader.frames(len(head.machines))):
         digest.update(frame)
         yield frame
     reader.end()
@@ -116,7 +119,7 @@ def with_head(pieces: Iterable[bytes], change: Callable[[SnapshotHead], Snapshot
 
 
 def _frames(head: SnapshotHead, machines: Iterable[Iterable[Chunk]]) -> Iterator[bytes | Chunk]:
-    yield _frame(HEAD, msgspec.msgpack.encode(head))
+    yield _head_frame(head)
     for parts in machines:
         for part in parts:
             if isinstance(part, SharedFile):
@@ -130,6 +133,11 @@ def _frames(head: SnapshotHead, machines: Iterable[Iterable[Chunk]]) -> Iterator
                 )
             yield _frame(PART, part)
         yield _frame(NEXT, b"")
+
+
+def _head_frame(head: SnapshotHead) -> bytes:
+    fields = msgspec.structs.astuple(head)
+    return _frame(HEAD, msgspec.msgpack.encode(fields[:-1] if head.deployment is None else fields))
 
 
 def _frame(kind: int, payload: bytes) -> bytes:

@@ -14,12 +14,13 @@ from typing import Final
 
 import msgspec
 
+from raftlog.core.deployment import Code
 from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.faults import FaultReport, LocalFailure, SlowCommand
+from raftlog.machine.applying.faults import FaultReport, LocalFailure, OtherCode, ReplayDiffers, SlowCommand
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
@@ -110,7 +111,9 @@ class ApplyQueue:
         versions: Versions | None = None,
         skipped: Sequence[CommandId] = (),
         folder: Path | None = None,
+        code: Code | None = None,
     ) -> None:
+        """Without `code`, the identity of the class, entries of any code are applied."""
         self._clock = clock
         self._failpoints = failpoints
         self._on_event = on_event
@@ -139,6 +142,12 @@ class ApplyQueue:
         """The highest index that any state in this process has reached."""
         self._awaited: Index | None = None
         """The index of the snapshot that is being restored. Nothing is applied until its state is installed."""
+        self.refused: OtherCode | ReplayDiffers | None = None
+        """Why the applier has refused the next entry, until the replica reacts."""
+        self._followed: Index | None = None
+        """On a standby, the index up to which a helper has applied the entries; otherwise None."""
+        self._taken: Index = 0
+        """On a standby, the last index that `take_entries` has returned."""
         self.restore_error = ""
         """The reason why this node cannot restore its snapshot; empty if there is no such problem."""
         self.restore_delay_reason = ""
@@ -155,6 +164,8 @@ class ApplyQueue:
             versions=versions,
             skipped=skipped,
             folder=folder,
+            code=code,
+            checks_code=code is not None,
         )
         self._work_ended = asyncio.Event()
         self.queries = Queries(self.applier, runner, clock, self._report_late_end, self._on_query_abandoned)
@@ -167,6 +178,11 @@ class ApplyQueue:
         return UNKNOWN_ORIGIN if self._awaited is not None else self.applier.origin
 
     @property
+    def is_standby(self) -> bool:
+        """Whether entries go to a standby's helper instead of the applier."""
+        return self._followed is not None
+
+    @property
     def awaits_state(self) -> bool:
         """Whether a snapshot's state is about to replace the current state."""
         return self._awaited is not None
@@ -174,11 +190,15 @@ class ApplyQueue:
     @property
     def applied(self) -> Index:
         """The index of the last entry whose results the event loop has collected."""
+        if self._followed is not None:
+            return self._followed
         return self.applier.applied.index if self._slice is None else self._slice.start_position.index - 1
 
     @property
     def position(self) -> Position:
         """The position of the state that queries see, or last saw if a slice is running."""
+        if self._followed is not None:
+            return Position(self._followed + 1)
         return self.applier.position if self._slice is None else self._slice.start_position
 
     @property
@@ -189,6 +209,8 @@ class ApplyQueue:
     @property
     def next(self) -> Index:
         """The index of the next entry to pass to `add_entries`."""
+        if self._followed is not None:
+            return (self._entries[0].index if self._entries else self._taken) + 1
         last_index = (
             self._current_entry.index if self._current_entry is not None else self.applier.applied.index
         )
@@ -204,14 +226,15 @@ class ApplyQueue:
             or self._awaited is not None
         ):
             return False
-        return self.applier.applied.index < self.target_index and not self.stopped
+        last = self.applier.applied.index if self._followed is None else self._taken
+        return last < self.target_index and not self.stopped and self.refused is None
 
     @property
     def busy(self) -> bool:
         """Whether `step` has something to do now."""
         if self._slice is not None:
             return self._slice.ended
-        if self.queries.running is not None:
+        if self.queries.running is not None or self._followed is not None:
             return False
         return (self._current_entry is not None or bool(self._entries)) and not self.stopped
 
@@ -265,7 +288,8 @@ class ApplyQueue:
 
         Queries must also wait until nothing is `running`.
         """
-        return not self.stopped and self._awaited is None and self.applied >= self.max_applied
+        is_own = self._awaited is None and self._followed is None and self.applier.has_own_state
+        return is_own and not self.stopped and self.applied >= self.max_applied
 
     @property
     def can_capture(self) -> bool:
@@ -306,12 +330,36 @@ class ApplyQueue:
             else:
                 self._slice.discarded = True
         self._entries.clear()
-        self._current_entry = None
+        self._current_entry = self.refused = None
+
+    def stand_by(self, index: Index) -> None:
+        """Give up the state, and keep the entries after `index` for `take_entries`, until a state is awaited."""
+        self._interrupt()
+        self._awaited, self.restore_error, self.restore_delay_reason = None, "", ""
+        self._followed = self._taken = index
+        if self.applier.applied.index and not self.running:
+            self._reset()
+        if self.events is not None:
+            self.events.reset_to(index)
+
+    def take_entries(self, up_to: Index | None = None) -> list[Entry]:
+        """Remove and return the queued entries of a standby."""
+        entries: list[Entry] = []
+        while self._entries and not self.stopped and (up_to is None or self._entries[-1].index <= up_to):
+            entries.append(self._entries.pop())
+            self._taken = entries[-1].index
+        return entries
+
+    def publish(self, index: Index, emitted: Sequence[Emitted], size: int) -> None:
+        """Take the events of an entry that a standby's helper has applied."""
+        self._followed = index
+        if self.events is not None:
+            self.events.add_events(index, emitted, size)
 
     def await_state(self, index: Index) -> None:
         """Drop the queued entries, and stop applying until the snapshot state at `index` is installed."""
         self._interrupt()
-        self._awaited = index
+        self._awaited, self._followed = index, None
         self.restore_error = self.restore_delay_reason = ""
         if self.unreadable_index is not None and self.unreadable_index <= index:
             self.unreadable_index = None
@@ -333,7 +381,7 @@ class ApplyQueue:
     def restart_from_empty(self) -> None:
         """Reset to the state machine's initial state, in order to replay the log from its first entry."""
         self._interrupt()
-        self._awaited = None
+        self._awaited = self._followed = None
         if self.running:
             self._retry_at = self._clock.monotonic()  # `retry` resets the state once nothing runs
             return
@@ -399,7 +447,10 @@ class ApplyQueue:
                 self.events.add_events(applied.entry.index, applied.emitted, applied.emitted_size)
         if ended_slice.applied_entries:
             self.max_applied = max(self.max_applied, ended_slice.applied_entries[-1].entry.index)
-        if ended_slice.stop is not None and not self._halt_reason:
+        if isinstance(ended_slice.stop, OtherCode | ReplayDiffers) and not self._halt_reason:
+            self._interrupt()
+            self.refused = ended_slice.stop
+        elif ended_slice.stop is not None and not self._halt_reason:
             self._stop_applying(ended_slice.stop)
         return ended_slice.applied_entries
 

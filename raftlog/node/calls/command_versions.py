@@ -57,7 +57,9 @@ class CommandVersions:
         error_replies = self._applier.checks.rejections(commands)
         if self._applier.versions.command_version < self._version:
             error_replies |= self._awaiting_migration(commands, error_replies)
-        if self._calls is None and self._version >= self._applier.class_versions.version:
+        # The code in force is the only one that runs new commands, so it alone says which commands exist.
+        knows_all = self._calls is None or self._applier.deployment is not None
+        if knows_all and self._version >= self._applier.class_versions.version:
             return error_replies
         for position, command in enumerate(commands):
             if command.machine == MACHINE and (unknown := self._unknown_part(command)):
@@ -127,8 +129,8 @@ class CommandVersions:
             for command in commands
         ]
 
-    def recheck(self, queue: CommandQueue) -> None:
-        """Reject queued commands that are no longer admissible because the membership has changed."""
-        if self._read_membership() and queue:
+    def recheck(self, queue: CommandQueue, *, is_due: bool = False) -> None:
+        """Reject queued commands that are not admissible, if the membership has changed or the check `is_due`."""
+        if (self._read_membership() or is_due) and queue:
             rejection = self._errors.upgrade_pending(self._version + 1, self._version, "the command")
             queue.reject(lambda batch: bool(self.rejections(batch.commands)), rejection)

@@ -6,6 +6,7 @@ Each replica has one queue. `submit` adds commands, `propose` drains the queue i
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from typing import Protocol
 
 from raftlog.core.entry import Command, Entry, encode_commands
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
@@ -53,6 +54,16 @@ _UNCONFIRMED_REPLY = refusal(
 )
 
 
+class CodeGate(Protocol):
+    """Says whether a leader's class is the one that will run new commands (`raftlog.node.deploying`)."""
+
+    @property
+    def holds_commands(self) -> bool: ...
+
+    @property
+    def why_stuck(self) -> str: ...
+
+
 class ProposalQueue:
     """The commands of one group that have arrived at this node and have no result yet.
 
@@ -74,6 +85,7 @@ class ProposalQueue:
         quarantine: Quarantine,
         command_versions: CommandVersions,
         counts: GroupCounts,
+        deployer: CodeGate,
     ) -> None:
         self._context = context
         self._failpoints = context.failpoints
@@ -87,6 +99,7 @@ class ProposalQueue:
         self._quarantine = quarantine
         self._command_versions = command_versions
         self._counts = counts
+        self._deployer = deployer
         self._queue = CommandQueue(limits.queue)
         self._proposals = Proposals()
         self._forwards = Forwards(context.boot, limits.forwarded, ELECTION_HEARTBEATS * settings.heartbeat)
@@ -100,6 +113,8 @@ class ProposalQueue:
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
         )
         self._arrivals = ForwardDeduplicator()
+        self._has_unchecked = False
+        """Whether commands were queued while the node's class was not in force, and so were not validated."""
         self._was_leading = False
         self._batching_deadline: Micros = 0
         self._expected_deadline: Micros = 0
@@ -233,7 +248,7 @@ class ProposalQueue:
             refused = self._errors.rejected(reason, self._settings.heartbeat)
         if refused is not None:
             answer([refused] * len(commands))
-        elif rejections := self._command_versions.rejections(commands):
+        elif not self._apply_queue.is_standby and (rejections := self._command_versions.rejections(commands)):
             _submit_accepted(rejections, commands, answer, partial(self.submit, origin=sender))
         else:
             self.submit(commands, answer, sender)
@@ -273,10 +288,18 @@ class ProposalQueue:
             self._dry_runs.advance(is_settled=not (queue or self._proposals))
         if not queue.size:
             return
-        self._command_versions.recheck(queue)
+        if not self._apply_queue.is_standby and self._applier.has_own_state:
+            self._command_versions.recheck(queue, is_due=self._has_unchecked)
+            self._has_unchecked = False
+        else:
+            self._has_unchecked = True
         while queue and not self._transfer.is_changing_leader:
             if not self._raft.leads:
                 self._forward(queue.pop_batches(target), now)
+            elif self._deployer.holds_commands:
+                if not (reason := self._deployer.why_stuck):
+                    return
+                reject_all(queue.pop_batches(target), self._errors.rejected(reason, self._settings.heartbeat))
             elif queue.size < target and (until := self._held_until(now)) is not None:
                 self._held_back_until = until
                 self._context.schedule_full_run_at(until, now)
@@ -320,6 +343,8 @@ class ProposalQueue:
         gate = self.handlers
         if not (gate.declarations or self._applier.outbox.queues) or (due := gate.due_declaration()) is None:
             return None
+        if self._deployer.holds_commands:
+            return Busy(self._settings.heartbeat)
         if not isinstance(outcome := self._raft.propose(encode_commands([due]), now), Proposed):
             return outcome
         gate.declared_in = self._raft.state.term
@@ -431,6 +456,10 @@ class ProposalQueue:
 
     def abandon_repeatable_forwards(self, leader: NodeId) -> None:
         self._forwards.abandon_repeatable(leader)
+
+    def abandon_proposals(self) -> None:
+        """Report the outcome of all proposed commands as unknown, because this node will not apply them."""
+        self._abandon_proposals(LOST)
 
     def abandon_forwards(self) -> None:
         """Report the outcome of all forwarded commands as unknown."""

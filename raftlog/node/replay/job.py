@@ -9,11 +9,13 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from raftlog.core.deployment import Code
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.applying.isolation import DecimalSettings
+from raftlog.machine.applying.sources import Source
 from raftlog.machine.state_machine import StateMachine
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.worker import Importable, NotImportable, describe_machine
@@ -32,6 +34,10 @@ class MachineSpec(Importable, frozen=True):
     """The node's `decimal` context; None to use the context that the state machine's module sets."""
     libraries: Mapping[str, str] = {}
     """The versions of the libraries that the node has imported. Those on disk may be newer."""
+    identity: Code | None = None
+    """The code that the class is; None if the node runs the entries of any code."""
+    sources: tuple[Source, ...] = ()
+    """The user's modules as the node has read them. The files may have been edited since."""
 
 
 def spec_of(make: Callable[[], StateMachine]) -> MachineSpec:

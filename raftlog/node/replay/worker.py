@@ -5,14 +5,18 @@ import gc
 import os
 import queue
 import signal
+import sys
 import threading
 from collections.abc import Iterator
 from decimal import setcontext
 from pathlib import Path
 
+import msgspec
+
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
+from raftlog.machine.applying.sources import pinned_imports
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
@@ -62,7 +66,8 @@ def _receive_stretches(node: ParentProcess, count: int) -> Iterator[Stretch]:
 
 def _run_job(job: SnapshotJob, stretches: Iterator[Stretch]) -> JobOutcome:
     try:
-        return JobOutcome(made=build_snapshot(job, stretches))
+        with pinned_imports(*job.machine.sources):
+            return JobOutcome(made=build_snapshot(job, stretches))
     except (SnapshotNotRestorable, MachineRefused) as problem:
         return JobOutcome(failed=str(problem), unreadable=True)
     except (UnusableFile, SnapshotRefused, ApplyStopped, DiskError, OSError) as problem:
@@ -83,11 +88,24 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
     """
     directory = Path(job.directory)
     machine = job.machine
-    make = load_machine_factory(machine)
+    # With the node's texts, the import must not look for the files.
+    make = load_machine_factory(
+        msgspec.structs.replace(machine, origin="", file="") if machine.sources else machine
+    )
     if machine.arithmetic is not None:
         setcontext(machine.arithmetic.context())
-    applier = Applier(make, group=job.group, versions=machine.versions, skipped=machine.skipped)
-    if machine.code not in (0, applier.class_versions.code):
+    applier = Applier(
+        make,
+        group=job.group,
+        versions=machine.versions,
+        skipped=machine.skipped,
+        code=machine.identity,
+        checks_code=machine.identity is not None,
+    )
+    applier.checks_digests_after = (
+        sys.maxsize
+    )  # the node has checked them, and compares the outcome with its own
+    if not machine.sources and machine.code not in (0, applier.class_versions.code):
         raise UnusableFile(
             f"the code of {machine.module}:{machine.path} has changed since the node was started"
         )

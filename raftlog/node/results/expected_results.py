@@ -42,18 +42,16 @@ class OtherHistory(Exception):
 class ExpectedResults:
     """The records that a replay has yet to reach. Entries must be compared in order, but any may be left out."""
 
-    def __init__(
-        self, applier: Applier, records: GroupRecords, start: Index, code: int | None = None
-    ) -> None:
-        """Expect `records` after the index `start`. Of their states, only those with this `code` are expected."""
+    def __init__(self, applier: Applier, records: GroupRecords, start: Index, *codes: int | None) -> None:
+        """Expect `records` after the index `start`. Of their states, only those with these `codes` are expected."""
         self._applier = applier
         self._entries = records.pop_entries()
         self._next = next(self._entries, None)
-        self._results_equal_at = self._state_equal_at = start
+        self.results_equal_at = self.state_equal_at = start
         states = [
             state
             for state in sorted(records.states, key=attrgetter("index"))
-            if state.index > start and state.code == code
+            if state.index > start and state.code in codes
         ]
         self.states: dict[Index, int] = {}
         """The recorded digests of the attributes, by the indexes at which to compare them."""
@@ -84,15 +82,15 @@ class ExpectedResults:
             if record.digest != digest:
                 text = self._describe(entry, results, record, faults)
                 return Mismatch(Unreproduced(entry.index, record.digest), text)
-            self._results_equal_at = entry.index
+            self.results_equal_at = entry.index
         if (expected := self.states.pop(entry.index, None)) is not None:
             if state is None or state.digest != expected:
                 outcome = "a state that cannot be serialized" if state is None else "another state"
-                subject = self._commands_since(self._state_equal_at, entry)
+                subject = self._commands_since(self.state_equal_at, entry)
                 return Mismatch(
                     Unreproduced(entry.index, expected, is_state=True), f"{subject} now leaves {outcome}"
                 )
-            self._state_equal_at = entry.index
+            self.state_equal_at = entry.index
         return None
 
     def apply(self, entry: Entry, faults: Mapping[tuple[Index, int], str]) -> Mismatch | None:
@@ -116,8 +114,8 @@ class ExpectedResults:
         faults: Mapping[tuple[Index, int], str],
     ) -> str:
         is_exact = len(results) == 1 or bool(record.checksums)
-        if self._results_equal_at < entry.index - 1 or not is_exact:
-            return f"{self._commands_since(self._results_equal_at, entry)} now has another outcome"
+        if self.results_equal_at < entry.index - 1 or not is_exact:
+            return f"{self._commands_since(self.results_equal_at, entry)} now has another outcome"
         before, now = record.checksums, result_checksums(results)
         ordinals = (at // 4 for at, (old, new) in enumerate(zip(before, now, strict=False)) if old != new)
         ordinal = next(ordinals, None) if len(results) > 1 else 0
@@ -144,12 +142,16 @@ class ExpectedResults:
 def expected_of(applier: Applier, records: GroupRecords, start: Index) -> ExpectedResults | None:
     """Return what a replay after the index `start` must reproduce, or None if the records do not bind that replay."""
     header = records.header
-    if not header.epoch or header.is_fetching or deliberate_part(header, applier) != header:
+    current = deliberate_part(header, applier)
+    # Once the log names its code, a changed class replays nothing, and the records bind the code that does.
+    if header.first_code is not None and applier.checks_code:
+        current = msgspec.structs.replace(header, skipped=current.skipped)
+    if not header.epoch or header.is_fetching or current != header:
         return None
     # A snapshot after a fault that nobody has accepted is the earlier release's, from after a rollback.
     if start < header.since or (header.fault and start >= header.fault_index):
         return None
-    return ExpectedResults(applier, records, start, applier.class_versions.code)
+    return ExpectedResults(applier, records, start, applier.class_versions.code, applier.deployed_origin.code)
 
 
 def record_of(entry: Entry, results: Sequence[Result], digest: int, *, is_ready_made: bool) -> ResultRecord:

@@ -4,15 +4,17 @@ A new release, Python, library, environment variable or data file can change wha
 once. Comparing replicas cannot notice that, so each replica also compares itself with its own past.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
+from raftlog.core.deployment import Code, Deployment
 from raftlog.core.digests import Unreproduced
 from raftlog.core.ids import GroupId, Index, Term
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.versions import RECORDS_RESULTS
+from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
@@ -28,7 +30,7 @@ from raftlog.node.results.expected_results import (
     expected_of,
     record_of,
 )
-from raftlog.storage.result_log import GroupRecords, ResultRecord, StateRecord
+from raftlog.storage.result_log import GroupRecords, Header, ResultRecord, StateRecord
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
 
@@ -75,7 +77,15 @@ class ReplayCheck:
         self._unwitnessed_range = range(0)
         records = self._log.records_of(group)
         start = (recovered.snapshot or recovered.base.last).index
+        is_new = not recovered.last  # although a replica of the group may have been here before
+        if is_new or recovered.last + 1 == recovered.base.membership.membership.new_history_at:
+            records.header = msgspec.structs.replace(records.header, first_code=None, accepted_to=0)
         self._header = header = records.header
+        applier.checks_digests_after = max(applier.checks_digests_after, header.accepted_to)
+        self._records_at_start = msgspec.structs.replace(records, frames=[*records.frames])
+        """A copy of the records for a standby's helper, until the node's own class has passed them."""
+        self._differs_from_log: ReplayDiffers | None = None
+        self._is_fetch_wanted = False
         self._expected = ExpectedResults(applier, GroupRecords(header), start)
         self._last: ResultRecord | None = None
         """The newest record. A rebuild in this process is compared with it."""
@@ -94,7 +104,6 @@ class ReplayCheck:
         term = next((run.term for run in reversed(recovered.runs) if run.first <= last.index), None)
         is_in_log = start < last.index <= recovered.last
         expected = expected_of(applier, records, start)
-        is_new = not recovered.last  # although a replica of the group may have been here before
         if expected is None or is_new or recovered.fenced or (is_in_log and term != last.term):
             self._begin_epoch(start, fault="")
         else:
@@ -105,6 +114,7 @@ class ReplayCheck:
             self.verify_to = (
                 min(last.index, recovered.last) if term == last.term and start < last.index else 0
             )
+            self._header = deliberate_part(header, applier)
             self._write_header()
         queue.max_applied = self.verify_to
         first = max(start, self._recorded_to) + 1
@@ -149,7 +159,40 @@ class ReplayCheck:
         """A number that changes when the records become void."""
         return self._header.epoch
 
+    @property
+    def first_code(self) -> Code | None:
+        """The first code that the log has named, as far as this node remembers."""
+        return self._header.first_code
+
+    def expected_after(self, start: Index) -> ExpectedResults | None:
+        """Return what a helper's replay after the index `start` must reproduce, if the records say anything."""
+        records = self._records_at_start
+        if not self.is_enabled or records.header.epoch != self._header.epoch:
+            return None
+        return expected_of(self._applier, msgspec.structs.replace(records, frames=[*records.frames]), start)
+
+    def snapshot_that_helps(self, in_force: Deployment | None) -> Index:
+        """Return the min index of a peer's snapshot that ends a halt at the log's digests, or 0 if none does.
+
+        A node with other surroundings would only differ again, unless the cluster has moved on since.
+        """
+        if (error := self._differs_from_log) is None:
+            return 0
+        if in_force is not None and in_force.since > error.marked.index:
+            index = in_force.since
+        else:
+            index = error.index if error.surroundings == self._surroundings else 0
+        self._is_fetch_wanted = index > 0
+        return index
+
     # -- recording
+
+    def on_code_named(self, code: Code) -> None:
+        """Note that the log has named its code."""
+        if self._header.first_code is None:
+            self._header = msgspec.structs.replace(self._header, first_code=code)
+            if self.is_enabled:
+                self._write_header()
 
     def record(self, entries: Sequence[Applied]) -> None:
         """Record applied entries. Call this before their results are sent, but only once the state is confirmed."""
@@ -167,7 +210,7 @@ class ReplayCheck:
 
     def record_state(self, index: Index, digest: AttributeDigest) -> None:
         """Record the digest of the state machine's attributes after the entry at `index`."""
-        code, self.last_state = self._applier.class_versions.code, (index, digest.digest)
+        code, self.last_state = self._applier.origin.code, (index, digest.digest)
         self._log.write_state(StateRecord(self._group, index, code, digest.digest, digest.size))
 
     def stop_recording_states(self) -> None:
@@ -177,7 +220,9 @@ class ReplayCheck:
 
     def may_fetch(self) -> bool:
         """Return whether a peer's snapshot may replace the state. That must neither end a halt nor skip the check."""
-        return self.mismatch is None and (self._queue.applied >= self.verify_to or self._queue.stopped)
+        if self.mismatch is not None:
+            return self._differs_from_log is not None and self._is_fetch_wanted
+        return self._queue.applied >= self.verify_to or self._queue.stopped or self._queue.is_standby
 
     def before_fetch(self, index: Index) -> None:
         """Note that the snapshot at `index` is about to be fetched.
@@ -197,7 +242,7 @@ class ReplayCheck:
         if self.is_enabled:
             self._begin_epoch(index, fault="")
             self._on_progress(index)
-            self.mismatch = None
+            self.mismatch = self._differs_from_log = None
             self._queue.resume(rebuild=False)
 
     def _begin_epoch(self, since: Index, **changes: object) -> None:
@@ -285,6 +330,8 @@ class ReplayCheck:
             self._write_header(surroundings=self._surroundings)
         if index >= self._checks_until:
             self._expect_nothing()
+            if index > self._records_at_start.last.index:
+                self._records_at_start = GroupRecords(Header(self._group))
 
     def digest_unwitnessed_states(self) -> None:
         """Also keep the digests of the state for `dispute`. Only for a small state."""
@@ -312,9 +359,15 @@ class ReplayCheck:
             Mismatch(recorded, f"entry {index} has another outcome than on the node that applied it first")
         )
 
-    def _halt(self, mismatch: Mismatch) -> None:
+    def on_log_differs(self, error: ReplayDiffers) -> None:
+        """Halt, because the state does not have the digests that the log holds."""
+        self._differs_from_log, self._is_fetch_wanted = error, False
+        marked = error.marked
+        self._halt(Mismatch(Unreproduced(marked.index, marked.results or 0), str(error)), error.surroundings)
+
+    def _halt(self, mismatch: Mismatch, before: Mapping[str, str] | None = None) -> None:
         self.mismatch = mismatch
-        before = self._header.surroundings
+        before = before or self._header.surroundings
         changes = f"{describe_changes(before, self._surroundings)}. " if before else ""
         reason = (
             f"{REPLAY_DIFFERS_TEXT}, so this node does not serve: {mismatch.text}. {changes}"
@@ -323,10 +376,11 @@ class ReplayCheck:
         self._queue.halt(reason)
         self._on_event(reason, {"kind": LogEvent.REPLAY_DIFFERS, **ERROR})
 
-    def accept(self, start: Index) -> list[str]:
+    def accept(self, start: Index, last: Index = 0) -> list[str]:
         """Accept the difference and the fault, if any, and return their descriptions.
 
-        After a halt, the state is rebuilt from the snapshot at the index `start`.
+        After a halt, the state is rebuilt from the snapshot at the index `start`, and may differ from the digests
+        that the log holds up to the index `last`.
         """
         accepted = [text for text in (self.mismatch and self.mismatch.text, self._header.fault) if text]
         # Other replicas may be halted for a moment longer.
@@ -335,7 +389,8 @@ class ReplayCheck:
             self._has_old_entries, self._unrecorded_after = False, self._last_at_start
             self._write_header(fault="", trusted=self._last_at_start)
         if self.mismatch is not None:
-            self.mismatch = None
-            self._begin_epoch(start)
+            self.mismatch = self._differs_from_log = None
+            self._applier.checks_digests_after = max(self._applier.checks_digests_after, last)
+            self._begin_epoch(start, accepted_to=last)
             self._queue.resume(rebuild=True)
         return accepted

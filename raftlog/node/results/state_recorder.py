@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.core.entry import NEW_HISTORY, EntryKind
+from raftlog.core.entry import COMPARE, COMPARE_PARTS, EntryKind
 from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.state_parts import (
     AttributeDigest,
@@ -75,7 +75,11 @@ class StateRecorder:
         """Record the state after a time slice that may have changed it: at once if that is cheap, or else later."""
         for applied in entries:
             entry = applied.entry
-            self._is_dirty |= entry.kind is not EntryKind.NO_OP or entry.payload == NEW_HISTORY
+            self._is_dirty |= entry.kind is not EntryKind.NO_OP or entry.payload not in (
+                b"",
+                COMPARE,
+                COMPARE_PARTS,
+            )
             self._size = self._size + entry.size if applied.state is None else applied.state.size
         if self._is_dirty:
             self._last = None

@@ -4,13 +4,14 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from itertools import chain, repeat
-from typing import TypeAlias
+from typing import Protocol, TypeAlias
 
+from raftlog.core.deployment import Code, Deployment
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.schedule import SnapshotSchedule
@@ -21,6 +22,26 @@ from raftlog.transport.peer.connection_log import WARNING, OnEvent
 _BACKOFF = (0.2, 0.5, 1.0, 2.0, 5.0)
 """The backoff, in seconds, after disk errors. The last delay repeats indefinitely."""
 Work: TypeAlias = Callable[[], Coroutine[object, object, None]]
+
+
+class StandbyControl(Protocol):
+    """Takes over a replica whose state belongs to other code (`raftlog.node.deploying`)."""
+
+    def foreign_code(self, deployment: Deployment | None) -> Code | None: ...
+
+    def stand_by(
+        self, base: Manifest | None, code: Code | None, deployment: Deployment | None = None
+    ) -> None: ...
+
+    def stop_standing_by(self) -> None: ...
+
+
+class _OfOtherCode(Exception):
+    """A snapshot belongs to other code than the node's."""
+
+    def __init__(self, code: Code, deployment: Deployment | None) -> None:
+        self.code = code
+        self.deployment = deployment
 
 
 class StateRestorer:
@@ -34,6 +55,8 @@ class StateRestorer:
     with all snapshots that list it, and the state is restored again. The only node of a cluster keeps its state
     instead, and logs the name of the file.
 
+    A snapshot of other code makes the replica a standby instead, which calls `take_over` when its turn has come.
+
     Invariants: only the latest attempt replaces the state; no state is served until then.
     """
 
@@ -44,6 +67,7 @@ class StateRestorer:
         raft: Raft,
         apply_queue: ApplyQueue,
         snapshot_schedule: SnapshotSchedule,
+        deployer: StandbyControl,
         on_event: OnEvent,
     ) -> None:
         self._context = context
@@ -52,6 +76,7 @@ class StateRestorer:
         self._apply_queue = apply_queue
         self._snapshot_schedule = snapshot_schedule
         self._on_event = on_event
+        self._deployer = deployer
         self._attempt = 0
 
     def begin(self) -> None:
@@ -60,9 +85,13 @@ class StateRestorer:
         Without a snapshot, start from the initial state if the log is complete, or else report the state as lost.
         """
         self._attempt += 1
-        if (manifest := self._usable_snapshot) is not None:
+        if (manifest := self.usable_snapshot) is not None:
             self._wait_for(manifest)
             self._context.start_background(self._restore(manifest, self._attempt))
+            return
+        self._deployer.stop_standing_by()
+        if self._raft.state.log.first == 1 and (code := self._deployer.foreign_code(None)) is not None:
+            self._deployer.stand_by(None, code)
         elif self._raft.state.log.first == 1:
             self._apply_queue.restart_from_empty()
         else:
@@ -71,7 +100,7 @@ class StateRestorer:
             self._context.schedule_full_run()
 
     @property
-    def _usable_snapshot(self) -> Manifest | None:
+    def usable_snapshot(self) -> Manifest | None:
         base, newest = self._raft.state.log.first - 1, self._raft.state.snapshot.index
         snapshots = self._context.wal.snapshots.all(self._group)
         return next(
@@ -85,7 +114,23 @@ class StateRestorer:
         self._snapshot_schedule.abort()
         self._context.start_background(self._install(manifest, self._attempt))
 
+    def take_over(self, manifest: Manifest, state: RestoredState | None) -> None:
+        """Go on from a snapshot of other code, after which the log has a switch to the node's own code."""
+        self._attempt += 1
+        self._wait_for(manifest)
+        if state is not None:
+            self._context.restored_states[manifest.id, self._apply_queue.applier.class_versions.make] = state
+        self._context.start_background(self._restore(manifest, self._attempt, of_any_code=True))
+
+    def replace_damaged(self, manifest: Manifest, damage: Exception) -> None:
+        """Set aside a snapshot that a standby has found damaged, and begin again."""
+        self._on_event(f"the snapshot at {manifest.meta.last} is damaged: {damage}", {"group": self._group})
+        self._attempt += 1
+        self._wait_for(manifest)
+        self._context.start_background(self._use_another_snapshot(manifest, self._attempt))
+
     def _wait_for(self, manifest: Manifest) -> None:
+        self._deployer.stop_standing_by()
         self._apply_queue.await_state(manifest.meta.last.index)
 
     async def _install(self, manifest: Manifest, attempt: int) -> None:
@@ -128,12 +173,19 @@ class StateRestorer:
                 self._on_event(f"{problem}: {error}", {"group": self._group, "retry_in_seconds": pause})
             await asyncio.sleep(pause)
 
-    async def _restore(self, manifest: Manifest, attempt: int) -> None:
+    async def _restore(self, manifest: Manifest, attempt: int, *, of_any_code: bool = False) -> None:
         last_entry = manifest.meta.last
         # An interrupted command or query may still be using the old state.
         await self._apply_queue.wait_until_idle()
         try:
-            rebuilt = await self._rebuild(manifest, attempt)
+            rebuilt = await self._rebuild(
+                manifest, attempt, (lambda head: None) if of_any_code else self._check_code
+            )
+        except _OfOtherCode as other:
+            if attempt == self._attempt:
+                self._deployer.stand_by(manifest, other.code, other.deployment)
+                await self._snapshot_schedule.compact()
+            return
         except SnapshotDamaged as damage:
             self._on_event(f"the snapshot at {last_entry} is damaged: {damage}", {"group": self._group})
             await self._use_another_snapshot(manifest, attempt)
@@ -161,6 +213,10 @@ class StateRestorer:
             # The node serves already while the linked files are verified.
             await self._check_shared(manifest, attempt)
         self._context.schedule_full_run()
+
+    def _check_code(self, head: SnapshotHead) -> None:
+        if (code := self._deployer.foreign_code(head.deployment)) is not None:
+            raise _OfOtherCode(code, head.deployment)
 
     async def _check_shared(self, manifest: Manifest, attempt: int) -> None:
         """Verify the checksums of the files that the state shares with its snapshot, which restoring only linked."""
@@ -210,7 +266,9 @@ class StateRestorer:
         await self._snapshot_schedule.wait_until_idle()  # a running snapshot could reuse the damaged file
         await self._use_another_snapshot(manifest, attempt)
 
-    async def _rebuild(self, manifest: Manifest, attempt: int) -> RestoredState | None:
+    async def _rebuild(
+        self, manifest: Manifest, attempt: int, check_head: Callable[[SnapshotHead], None]
+    ) -> RestoredState | None:
         """Build the state from a snapshot, retrying after disk errors. Return None if a newer attempt has started."""
         snapshots, make = self._context.wal.snapshots, self._apply_queue.applier.class_versions.make
         if (restored := self._context.restored_states.pop((manifest.id, make), None)) is not None:
@@ -220,7 +278,8 @@ class StateRestorer:
                 return None
             try:
                 stream = snapshots.stream(manifest)
-                return await self._context.offload.feed(stream, self._apply_queue.applier.rebuild)
+                rebuild = partial(self._apply_queue.applier.rebuild, check_head=check_head)
+                return await self._context.offload.feed(stream, rebuild)
             except (DiskError, LocalFailure) as problem:  # file-backed state machines raise the latter
                 verb = "read" if isinstance(problem, DiskError) else "restored"
                 self._apply_queue.restore_delay_reason = (

@@ -13,13 +13,14 @@ from typing import NamedTuple, TypeAlias
 
 import msgspec
 
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
+from raftlog.machine.applying.sources import pinned_sources
 from raftlog.machine.protocols import CheckpointAt, KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_machine import StateMachine
@@ -136,6 +137,8 @@ class SnapshotSchedule:
         self._since = SinceSnapshot(raft.state.applied, now)
         self._not_before: Micros = now
         self._next_check: Micros = now
+        self._long_after: EntryId | None = None
+        """The newest snapshot, if the log after it was too long at the last check."""
         self._threshold_share = 1.0
         """The part of the thresholds at which the next snapshot is due."""
         self._stagger(context.wal.snapshots.newest(group))
@@ -143,7 +146,7 @@ class SnapshotSchedule:
         self._overtaken = asyncio.Event()
         self._has_leftovers = False
         """Whether the last removal of old snapshots did not finish."""
-        self._requested = self._export_requested = False
+        self._requested = self._export_requested = self._prefers_capture = False
         self._aborted = False
         """Whether the snapshot in progress is of a state that has been discarded since."""
         self._ended = False
@@ -204,6 +207,8 @@ class SnapshotSchedule:
                 versions=applier.first_versions,
                 skipped=applier.skipped,
                 libraries=libraries(applier.class_versions.newest),
+                identity=applier.code if applier.checks_code else None,
+                sources=pinned_sources(applier.class_versions.newest),
             )
         except NotImportable as reason:
             text = f"snapshots are taken in this process, which blocks the node meanwhile: {reason}"
@@ -223,9 +228,38 @@ class SnapshotSchedule:
         """Take all further snapshots by capture, because replaying the log does not reproduce this node's state."""
         self._machine = None
 
-    def request(self) -> None:
-        """Take a snapshot as soon as possible, unless nothing was applied since the last snapshot."""
+    def request(self, *, by_capture: bool = False) -> None:
+        """Take a snapshot as soon as possible, unless nothing was applied since the last snapshot.
+
+        `by_capture` is for a group that waits for the snapshot, and so loses nothing while its state is captured.
+        """
         self._requested = True
+        self._prefers_capture |= by_capture
+
+    def adopt(self, manifest: Manifest) -> None:
+        """Report a durable snapshot that a standby has stored."""
+        now = self._context.clock.monotonic()
+        self._since = SinceSnapshot(manifest.meta.last.index, now)
+        self._raft.snapshot_taken(manifest.meta.last, now)
+        self._context.start_background(self.compact())
+
+    async def compact(self) -> None:
+        """Drop the snapshots and entries that a standby no longer needs."""
+        if not self._busy and not self._ended:
+            self._busy = True
+            with suppress(KeyError):  # the group was removed from the log meanwhile
+                await self._clean_up()
+
+    @property
+    def is_log_long(self) -> bool:
+        """Whether the log after the newest snapshot is twice as long as a snapshot would keep it."""
+        state, retention, wal = self._raft.state, self._retention, self._context.wal
+        if (now := self._context.clock.monotonic()) >= self._next_check and not state.installing:
+            self._next_check, last = now + _CHECK_INTERVAL, wal.recovered(self._group).last
+            fitting = wal.entries_within(self._group, last, _URGENT_FACTOR * retention.bytes)
+            is_long = last - state.snapshot.index > min(_URGENT_FACTOR * retention.entries, fitting)
+            self._long_after = state.snapshot if is_long else None
+        return self._long_after == state.snapshot
 
     def request_export(self) -> None:
         """Export the state as soon as possible: write a snapshot that neither this node nor a peer starts from."""
@@ -407,7 +441,8 @@ class SnapshotSchedule:
 
     def _choose_maker(self, applier: Applier, point: StatePoint, now: Micros) -> SnapshotMaker | None:
         """Choose between capture and replay for the snapshot at `point`. Return None if neither is possible."""
-        replay = self._replay_maker(point)
+        replay = None if self._prefers_capture else self._replay_maker(point)
+        self._prefers_capture = False
         newest = self._context.wal.snapshots.newest(self._group)
         size, is_strict = 0 if newest is None else newest.size, has_extended_state(applier.machine)
         max_captured = MAX_COMPARED_BYTES if is_strict else SMALL_STATE

@@ -56,7 +56,10 @@ class SnapshotFetcher:
         raft: Raft,
         on_event: OnEvent,
         events: EventStream | None = None,
+        needs_events: Callable[[], bool] = lambda: False,
     ) -> None:
+        """`needs_events` returns whether to copy a peer's events although the group is not placed."""
+        self._needs_events = needs_events
         self._context = context
         self._node = node
         self._group = group
@@ -167,7 +170,7 @@ class SnapshotFetcher:
         try:
             await self._parts.receive(receiver, peer, fetch)
             if self._events is not None:
-                await self._events.fetch(peer, manifest.meta.last.index)
+                await self._events.fetch(peer, manifest.meta.last.index, always=self._needs_events())
         except PeerUnreachable:
             return None
         except SnapshotNotFound:

@@ -32,7 +32,13 @@ from raftlog.server.front_end.placed_group import PlacedGroup
 from raftlog.server.leadership import leading
 from raftlog.server.services.dispatcher import Request
 from raftlog.server.services.failures import CALL_FAILURES
-from raftlog.server.services.routing import STILL_STARTING, RunningMachine, end_of_parent, is_placed, name_of
+from raftlog.server.services.routing import (
+    STILL_STARTING,
+    RunningMachine,
+    end_of_parent,
+    is_forwarded,
+    name_of,
+)
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
 
@@ -572,14 +578,16 @@ class OwnNode:
         node = self._node()
         if node is None or group != 0 or not node.serves(self._group):
             return None
-        if is_placed(node, self._group) and (self._always_forwards or node.redirect(self._group)):
+        if is_forwarded(node, self._group) and (
+            self._always_forwards or node.stands_by(self._group) or node.redirect(self._group)
+        ):
             return None
         return node
 
     def _forwarding(self, group: int) -> Node | None:
         """Return the node if it must forward the state machine's calls; otherwise None."""
         node = self._node()
-        return node if node and group == 0 and is_placed(node, self._group) and not self.is_local else None
+        return node if node and group == 0 and is_forwarded(node, self._group) and not self.is_local else None
 
     def _view(self, group: int) -> ReplicaView:
         return self._placed.view if self._forwarding(group) else ReplicaView()

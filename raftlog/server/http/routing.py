@@ -23,6 +23,7 @@ from raftlog.server.services.routing import (
     RunningMachine,
     UnclearMachine,
     find_machine,
+    is_forwarded,
     is_placed,
     match_any,
     name_of,
@@ -229,7 +230,9 @@ class HttpMachines:
         if (node := self._node()) is None:
             return None
         groups = [
-            group for group in node.groups() if name_of(node, group) == name and not node.is_sealed(group)
+            group
+            for group in node.groups()
+            if name_of(node, group) == name and not (node.is_sealed(group) or node.stands_by(group))
         ]
         return node.replica(groups[0]).applier.machine if groups else None
 
@@ -253,7 +256,11 @@ class HttpMachines:
             raise HttpRefused.of(classify(error)) from None
         placed = is_placed(dispatcher.node, machine.group)
         return TargetMachine(
-            machine, dispatcher, self._client(placed).machine(machine.name), placed, self._client(False)
+            machine,
+            dispatcher,
+            self._client(is_forwarded(dispatcher.node, machine.group)).machine(machine.name),
+            placed,
+            self._client(False),
         )
 
 

@@ -40,6 +40,7 @@ from raftlog.server.services.routing import (
     groups_after_split,
     groups_of_all_shards,
     groups_of_call,
+    is_forwarded,
     is_placed,
     name_of,
 )
@@ -194,7 +195,7 @@ class Dispatcher:
     async def run_once(self, group: GroupId, request: Request) -> Response:
         """Run an admitted request here or on a holder. A command that may have run is never retried."""
         node, level, body = self.node, request.level, request.body
-        gateway = self._gateway if is_placed(node, group) else None
+        gateway = self._gateway if is_forwarded(node, group) else None
         if gateway is None and not node.serves(group):
             raise CallFailure(FailureKind.INVALID, f"this node has no group {group}")
         if level is not None:

@@ -76,7 +76,12 @@ class Gateway:
         def rank(address: str) -> tuple[bool, bool]:
             return address in self._streams and self._streams[address].has_failed, address != leader
 
-        return sorted(machine.addresses if machine else (), key=rank)
+        addresses = machine.addresses if machine else ()
+        if self._node.serves(group) and not addresses:  # this node is a standby, or just was
+            addresses = self._node.members(group)
+        if self._node.stands_by(group):
+            leader = self._node.leader(group) or leader
+        return sorted(addresses, key=rank)
 
     async def run(self, group: GroupId, call: Command | Query) -> Response:
         """Run an authorized call on the first holder that accepts it."""

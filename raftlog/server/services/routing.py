@@ -80,6 +80,11 @@ def is_placed(node: Node, group: GroupId) -> bool:
     return group != META_GROUP and node.machines.listed.placement_of(group) is not None
 
 
+def is_forwarded(node: Node, group: GroupId) -> bool:
+    """Return whether requests for a group may have to go to another node, also because this node is a standby."""
+    return is_placed(node, group) or (node.stands_by(group) and bool(node.leader(group)))
+
+
 def end_of_parent(node: Node, group: GroupId) -> Position | None:
     """Return the position at which a group's children continue its events, or None if no children have started."""
     splits = node.machines.listed.splits

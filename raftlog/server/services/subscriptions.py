@@ -74,6 +74,7 @@ _BUSY_STEP_SECONDS = 0.005
 _MAX_PAUSE_SECONDS = 0.1
 _WARNING_SECONDS = 60.0
 """How long the status reports a rejected subscriber."""
+_STANDBY = "this node's code is not in force"
 _UNKNOWN_MACHINE = "this node does not know that state machine, and has no leader to ask"
 
 
@@ -239,6 +240,8 @@ class EventService:
                 node.no_group_reply(group, expected=not node.serving).body, type=Refusal
             )
             return _refused(group, rejection.reason, elsewhere=bool(rejection.retry_after))
+        if node.stands_by(group):
+            return _refused(group, _STANDBY, elsewhere=True)
         if node.events(group) is None:
             return _refused(
                 group,
@@ -279,9 +282,9 @@ class _Replicas:
         self._expire()
         node = self._node
         for group in sorted(groups - self._ends.keys()):
-            serves = not (node.is_fenced_or_gone(group) or node.redirect(group)) and node.is_group_serving(
-                group
-            )
+            serves = not (
+                node.is_fenced_or_gone(group) or node.redirect(group) or node.stands_by(group)
+            ) and node.is_group_serving(group)
             events = node.events(group) if serves else None
             self._ends[group] = None if events is None else events.end
         return self._ends
@@ -437,6 +440,8 @@ class _EventSource:
         if node.is_fenced_or_gone(group):
             reason = "this node's copy of the state machine cannot be trusted, or was removed"
             return self._refuse(reason, elsewhere=True)
+        if node.stands_by(group):
+            return self._refuse(_STANDBY, elsewhere=True)
         if node.events(group) is not self.events or self._stream.replicas.has_moved(group):
             return self._refuse("this node's replica has moved to another node", elsewhere=True)
         if node.is_group_serving(group):

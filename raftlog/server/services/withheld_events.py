@@ -31,7 +31,11 @@ async def visible_events(
     for child in serving_groups(splits, group):
         if child == group:
             break
-        if node.serves(child) and node.is_group_serving(child) and node.redirect(child) is None:
+        if (
+            node.serves(child)
+            and node.is_group_serving(child)
+            and not (node.redirect(child) or node.stands_by(child))
+        ):
             rows = _without(rows, withheld_among(node.replica(child).applier.machine, rows))
         elif gateway is None:
             raise call_error("read", node.no_group_reply(child))

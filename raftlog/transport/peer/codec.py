@@ -11,6 +11,7 @@ import msgspec
 from google.protobuf.message import Message as Protobuf
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from raftlog.core.deployment import CodeNotice, CodeReport
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import EntryId, GroupId, NodeId
@@ -102,6 +103,10 @@ def encode_frame(frame: Frame) -> bytes:
             encoded.report_request.has_archive = frame.has_archive
         case NodeReport():
             _NODE_REPORT.fill(encoded.node_report, frame)
+        case CodeReport():
+            encoded.code_report = msgspec.msgpack.encode(frame)
+        case CodeNotice():
+            encoded.code_notice = msgspec.msgpack.encode(frame)
     return encoded.SerializeToString()
 
 
@@ -150,6 +155,10 @@ def decode_frame(frame: bytes) -> Frame:
             return ReportRequest(parsed.report_request.has_archive)
         case "node_report":
             return _NODE_REPORT.read(parsed.node_report)
+        case "code_report":
+            return _unpack(parsed.code_report, CodeReport, "a report about code")
+        case "code_notice":
+            return _unpack(parsed.code_notice, CodeNotice, "a notice about code")
         case None:
             raise BadFrame(f"a frame of an unknown kind{_describe_unknown_fields(parsed)}")
 

@@ -9,6 +9,7 @@ from typing import Protocol, TypeAlias
 
 import msgspec
 
+from raftlog.core.deployment import CodeNotice, CodeReport
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index, Micros, NodeId, RequestId
 from raftlog.core.membership import MembershipAt
@@ -129,5 +130,14 @@ class Pulses(msgspec.Struct, frozen=True):
 
 
 Frame: TypeAlias = (
-    Message | Forward | ForwardReply | Pulses | GroupList | MembershipAt | ReportRequest | NodeReport
+    Message
+    | Forward
+    | ForwardReply
+    | Pulses
+    | GroupList
+    | MembershipAt
+    | ReportRequest
+    | NodeReport
+    | CodeReport
+    | CodeNotice
 )

@@ -140,6 +140,9 @@ class FakeNode:
         self.ahead = 0
         """How far the leader whose answers it passes on is ahead of it."""
 
+    def stands_by(self, group: GroupId) -> bool:
+        return False
+
     def is_sealed(self, group: GroupId) -> bool:
         return False
 

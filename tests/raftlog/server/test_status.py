@@ -1,9 +1,10 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
 from raftlog.admin.values import ArchiveGap, ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress
+from raftlog.core.deployment import CodeStatus
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
 from raftlog.core.group_list import GroupList, ListedGroup
-from raftlog.core.ids import Boot, ClusterId, EntryId, GroupId, NodeId
+from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import Placement
 from raftlog.core.split import Split
@@ -64,6 +65,17 @@ NODE = NodeStatus(
     client_address="a:2",
     http_url="http://a:3",
     machine="Counter",
+    codes={
+        META_GROUP: CodeStatus(
+            in_force="a:A (1)",
+            since=3,
+            since_time=4,
+            per_host=("a",),
+            own="a:A (2)",
+            stage="ready",
+            waits_for="n2",
+        )
+    },
     machines=(
         ServedMachine(
             group=GroupId(7),
@@ -182,6 +194,7 @@ def test_every_field_of_a_status_is_written() -> None:
     for message in (
         reply,
         group,
+        group.deployment,
         group.members[2],
         *group.peers,
         *reply.machines,

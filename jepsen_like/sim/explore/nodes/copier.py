@@ -159,7 +159,8 @@ PLANS: Final[dict[type, CopyPlan]] = {
             "node now origin removed restoring settings"
             " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
             "promised_until hurries_until "
-            "vote votes_refused_until wall wall_at disputed holds_level holds_version unreproduced",
+            "vote votes_refused_until wall wall_at disputed holds_level holds_version unreproduced "
+            "holds_log prepared_switch",
             clocks=_PART,
             disk=_PART,
             digests=_PART,
@@ -224,7 +225,8 @@ PLANS: Final[dict[type, CopyPlan]] = {
         ),
         CopyPlan(
             Leader,
-            "leader _wanted_after _heartbeat_due _idle _coalesced_heartbeats_left _round _unapplied_bytes term_start",
+            "leader _wanted_after _heartbeat_due _idle _coalesced_heartbeats_left _round _unapplied_bytes term_start "
+            "_announced",
             state=_BACK_REFERENCE,
             _discipline=(copy, lambda _: None),  # log time stands still
             _reconfiguration=_PART,

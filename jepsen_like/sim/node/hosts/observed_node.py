@@ -16,6 +16,7 @@ from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.deployment import CodeNotice, CodeReport
 from raftlog.core.digests import UNKNOWN_ORIGIN
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId, Term
@@ -144,7 +145,7 @@ class ObservedNode(Node):
 
     def send(self, frame: Frame, to: NodeId) -> bool:
         if not self._silent and not isinstance(
-            frame, Pulses | GroupList | MembershipAt | ReportRequest | NodeReport
+            frame, Pulses | GroupList | MembershipAt | ReportRequest | NodeReport | CodeReport | CodeNotice
         ):
             if isinstance(frame, Forward | ForwardReply):
                 self._context.trace.sending(_FORWARDS[type(frame)], frame)

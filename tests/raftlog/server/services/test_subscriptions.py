@@ -66,6 +66,9 @@ class EmittingNode:
     def events(self, group: GroupId) -> EventStream | None:
         return self.emitted
 
+    def stands_by(self, group: GroupId) -> bool:
+        return False
+
     def is_fenced_or_gone(self, group: GroupId) -> bool:
         return self.doubts
 

@@ -1,0 +1,214 @@
+"""What a group's log says about code: which code runs its commands, and which digests a replay must reproduce.
+
+Three kinds of no-op carry this. A *switch* names the code of all later entries. A *mark* makes replicas digest their
+state. A *record* follows a mark, and holds the digests on which the replicas agreed. Entries and messages name code
+by hashes, and never contain any.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from enum import IntEnum
+from typing import Final, TypeAlias
+
+import msgspec
+
+from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
+from raftlog.core.ids import EntryId, GroupId, Index, Micros, Term
+
+MARK: Final = b"mark state"
+"""The payload of a mark."""
+_LOGGED: Final = b"code:"
+"""The prefix of a switch's or a record's payload. `NEW_HISTORY` may precede it."""
+
+Surroundings: TypeAlias = tuple[tuple[str, str], ...]
+"""The names and versions of Python, and of the libraries, variables and data files that a class may use, sorted."""
+
+
+class Code(msgspec.Struct, frozen=True, array_like=True):
+    """The identity of a state machine's class and of the user's modules that the class imports.
+
+    All ready-made classes are the same code, because feature levels cover their changes.
+    """
+
+    spec: str
+    """The class, as `module:Class`."""
+    id: str = ""
+    """The fingerprint of the sources, by which people name the code; empty for a ready-made class."""
+    logic: int = 0
+    """A hash of the part that must be equal on all hosts: the class's own modules, and all functions and classes."""
+    modules: tuple[tuple[str, int], ...] = ()
+    """The name and hash of each module, sorted."""
+    per_host: tuple[str, ...] = ()
+    """The modules whose constants differ between hosts. Only digests check those, as they check variables."""
+
+    def __str__(self) -> str:
+        return f"{self.spec} ({self.id})" if self.id else self.spec
+
+    def may_run(self, in_force: "Code") -> bool:
+        """Return whether a node with this code may run the entries of the code `in_force`."""
+        return self.logic == in_force.logic and self.differing_modules(in_force) <= set(in_force.per_host)
+
+    def differing_modules(self, other: "Code") -> set[str]:
+        """Return the names of the modules that differ, or that only one of the two has."""
+        return {name for name, _ in set(self.modules) ^ set(other.modules)}
+
+
+def common_code(codes: Sequence[Code], per_host: Iterable[str] = ()) -> Code:
+    """Return a code that all `codes` may run. They have the same logic, and may also differ in `per_host`."""
+    first = codes[0]
+    assert all(code.logic == first.logic for code in codes), f"no code is common to {codes}"
+    differing = {*per_host, *(name for code in codes for name in first.differing_modules(code))}
+    return msgspec.structs.replace(first, per_host=tuple(sorted(differing)))
+
+
+class Marked(msgspec.Struct, frozen=True, array_like=True):
+    """The digests of a state right after the mark at `index`. A digest that is None is unknown."""
+
+    index: Index
+    results: int | None = None
+    """The running digest."""
+    state: int | None = None
+    serializer: int = 0
+    """A hash of the release, if the class has a ready-made base. States are comparable only if this is equal."""
+
+    def difference(self, other: "Marked") -> str:
+        """Return "results" or "state" if these digests contradict those of the same mark in `other`, or else ""."""
+        if self.index != other.index:
+            return ""
+        if _differ(self.results, other.results):
+            return "results"
+        return "state" if self.serializer == other.serializer and _differ(self.state, other.state) else ""
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True, tag=0):
+    """An entry that holds the digests of the last mark."""
+
+    marked: Marked | None
+    surroundings: Surroundings
+    """Those of the leader, which may explain a difference."""
+
+
+class Switch(Record, frozen=True, tag=1):
+    """An entry from which on `code` runs. If the state has crossed to other code, a mark directly precedes it."""
+
+    code: Code
+
+
+class Deployment(msgspec.Struct, frozen=True, array_like=True):
+    """The code in force, as part of a group's replicated state."""
+
+    code: Code
+    since: Index
+    """The index of the switch."""
+    log_time: Micros
+    """The time of the switch."""
+    surroundings: Surroundings = ()
+    """The surroundings in the last switch or record."""
+    number: int = 1
+    """The count of switches so far."""
+
+
+def encode_record(record: Record) -> bytes:
+    """Return the payload of a record or a switch."""
+    return _LOGGED + msgspec.msgpack.encode(record)
+
+
+def record_in(entry: Entry) -> Record | None:
+    """Return the record or switch in an entry, or None for any other entry. Raises ValueError if it is malformed."""
+    if entry.kind is not EntryKind.NO_OP:
+        return None
+    payload = entry.payload.removeprefix(NEW_HISTORY)
+    return _decode_record(payload[len(_LOGGED) :]) if payload.startswith(_LOGGED) else None
+
+
+_decode_record = msgspec.msgpack.Decoder(Record | Switch).decode
+
+
+def _differ(first: int | None, second: int | None) -> bool:
+    return first is not None and second is not None and first != second
+
+
+# -- messages between a group's leader and its followers
+
+
+class Stage(IntEnum):
+    """How far a replica's node is from running the group's commands."""
+
+    RUNS = 0
+    """The node has the code in force."""
+    PREPARING = 1
+    """The node has other code, and has yet to show that its class can take over the state."""
+    READY = 2
+    OUTDATED = 3
+    """The node has other code, and was started before the last switch. It supports a switch, but never causes one."""
+    FAILED = 4
+    """The node's class cannot take over the state."""
+
+
+class CodeReport(msgspec.Struct, frozen=True):
+    """What a follower tells its leader, repeatedly, for as long as the follower waits for something."""
+
+    group: GroupId
+    term: Term
+    code: Code | None = None
+    """The node's code, unless that is in force."""
+    stage: Stage = Stage.RUNS
+    has_state: bool = True
+    """Whether the node or its helper process follows the log with the code in force."""
+    may_differ: bool = False
+    """Whether the constants in which the node's code differs are known to belong to its host."""
+    is_verified: bool = True
+    """False while the replica needs a record to know that its replay was right."""
+    marked: Marked | None = None
+    crossed: EntryId | None = None
+    """The mark whose state the node has stored, and has restored with its own class."""
+    cannot_cross: EntryId | None = None
+    """The mark at which the node has given up."""
+    crossing_time: Micros = 0
+    """How long the node's rehearsal took."""
+
+
+class Crossing(msgspec.Struct, frozen=True):
+    """A leader's request to hand the state at a mark to `code`. The leader appends nothing meanwhile."""
+
+    at: EntryId
+    code: Code
+    marked: Marked | None = None
+    """The leader's digests, once it has them."""
+    has_snapshot: bool = False
+    """Whether the leader has a snapshot at the mark, for nodes that cannot run the old code."""
+    is_orphaned: bool = False
+    """Whether no reachable node can run the old code."""
+
+
+class CodeNotice(msgspec.Struct, frozen=True):
+    """A leader's response to a `CodeReport`."""
+
+    group: GroupId
+    term: Term
+    deployment: Deployment | None
+    crossing: Crossing | None = None
+    stage: Stage = Stage.RUNS
+    """The receiver's stage, as far as the leader knows."""
+    is_served: bool = True
+    """False if the leader's own code is not in force. Every follower then reports."""
+
+
+class CodeStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The code of one replica, for operators."""
+
+    in_force: str
+    """The code that runs the group's commands; empty if the log names none."""
+    since: Index
+    since_time: Micros
+    per_host: tuple[str, ...]
+    own: str
+    stage: str
+    """The name of the node's `Stage`, in lower case."""
+    waits_for: str
+    """What keeps a deployment from finishing. Only the leader knows."""
+
+
+def format_modules(names: Collection[str], limit: int = 5) -> str:
+    """Format module names for a message, as in `shop, shop.rates and 3 more`."""
+    omitted = len(names) - limit
+    return ", ".join(sorted(names)[:limit]) + (f" and {omitted} more" if omitted > 0 else "")

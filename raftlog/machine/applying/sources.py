@@ -1,0 +1,353 @@
+"""Finds the user's modules that a state machine may import, reads each file once, and derives the class's `Code`.
+
+The search follows the import statements in the files, also inside functions, and ignores which modules the process
+happens to have imported. While `pinned_imports` is active, imports get the text that was read here, so that editing a
+file changes nothing in a running node.
+"""
+
+import ast
+import re
+import sys
+import sysconfig
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from functools import cached_property
+from importlib import import_module
+from importlib.abc import MetaPathFinder
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.util import decode_source, find_spec, resolve_name, spec_from_file_location
+from pathlib import Path
+from types import CodeType, ModuleType
+from weakref import WeakKeyDictionary
+
+import msgspec
+import xxhash
+
+from raftlog import __version__
+from raftlog.core.deployment import Code
+from raftlog.machine.applying.fingerprint import digest_of
+
+BUNDLED = ("raftlog", "statemachines", "jepsen_like")
+"""The packages that come with a release. They never count as the user's code, not even in a checkout."""
+_INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+_INSTALLED_FOLDERS = {"site-packages", "dist-packages"}
+_DYNAMIC_IMPORT = re.compile(
+    r"\b(import_module|__import__|ImportString|import_string|resolve_name|iter_modules|walk_packages)\b"
+)
+_DOTTED_NAME = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*")
+_BLOCKS = "body", "orelse", "finalbody", "handlers", "cases"
+
+
+class Source(msgspec.Struct, frozen=True, dict=True):
+    """The text of one module, as it was when a process first read the file."""
+
+    name: str
+    file: str
+    text: str
+    is_package: bool
+
+    @cached_property
+    def _outline(self) -> tuple[list[str], str]:
+        """The names that the module may import, and its definitions without their constants."""
+        try:
+            tree = ast.parse(self.text)
+        except (SyntaxError, ValueError, RecursionError):  # the import reports that, if it ever happens
+            return [], self.text
+        package = self.name if self.is_package else self.name.rpartition(".")[0]
+        if self.name == "__main__":
+            package = getattr(sys.modules["__main__"], "__package__", None) or ""
+        names = list(_imported_names(tree.body, package))
+        if self.imports_dynamically:
+            texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
+            names += [found[0] for text in texts if type(text) is str and (found := _DOTTED_NAME.match(text))]
+        return names, "\n".join(_definitions(tree.body, self.text.split("\n")))
+
+    @property
+    def imports(self) -> list[str]:
+        """The names that may be modules which this module imports."""
+        return self._outline[0]
+
+    @property
+    def definitions(self) -> str:
+        """The text of the functions and classes, without the values that are assigned outside functions."""
+        return self._outline[1]
+
+    @cached_property
+    def imports_dynamically(self) -> bool:
+        return _DYNAMIC_IMPORT.search(self.text) is not None
+
+
+class Sources:
+    """The user's modules of one class, sorted by name. A ready-made class has none."""
+
+    def __init__(self, spec: str, modules: Sequence[Source], defining: Iterable[str]) -> None:
+        """`defining` names the modules that define the class and its bases."""
+        self.modules = modules
+        self.code = Code(spec)
+        if spec.partition(":")[0].partition(".")[0] in BUNDLED:
+            return
+        whole = set(defining) - {"__main__"}  # a script also holds the settings of its node
+        logic = ((each.name, each.text if each.name in whole else each.definitions) for each in modules)
+        self.code = Code(
+            spec,
+            digest_of((each.name, each.text) for each in modules).hexdigest(),
+            digest_of([(spec, ""), *(pair for pair in logic if pair[1])]).intdigest(),
+            tuple((each.name, xxhash.xxh32_intdigest(_encode(each.text))) for each in modules),
+        )
+
+
+_of_class = WeakKeyDictionary[type, Sources]()
+_imported: dict[str, tuple[object, Source | None]] = {}
+"""The loader and the text of each module that was imported in the ordinary way."""
+
+
+def sources_of(machine: type) -> Sources:
+    """Return the sources of a class. The result never changes for that class."""
+    if (known := _of_class.get(machine)) is None:
+        spec = f"{machine.__module__}:{machine.__qualname__}"
+        defining = [base.__module__ for base in machine.__mro__ if not _is_foreign(base.__module__)]
+        modules = [] if _is_foreign(machine.__module__) else find_sources(defining)
+        known = _of_class[machine] = Sources(spec, modules, defining)
+    return known
+
+
+def code_of(machine: type) -> Code:
+    """Return the identity of a class's code."""
+    return sources_of(machine).code
+
+
+def serializer_of(machine: type) -> int:
+    """Return a hash of the release if a ready-made base class serializes a part of the state, or else 0."""
+    has_base = any(base.__module__.startswith("statemachines.") for base in machine.__mro__)
+    return xxhash.xxh32_intdigest(__version__.encode()) if has_base else 0
+
+
+def find_sources(roots: Sequence[str]) -> list[Source]:
+    """Return the modules `roots`, and the user's modules that they may import, sorted by name. Imports nothing."""
+    packages = {name.partition(".")[0] for name in roots}
+    found: dict[str, Source] = {}
+    specs: dict[str, ModuleSpec | None] = {}
+    waiting, seen = list(roots), set[str]()
+    while waiting:
+        name = waiting.pop()
+        top = name.partition(".")[0]
+        if name in seen or _is_foreign(name) or (name == "__main__" and name not in roots):
+            continue
+        seen.add(name)
+        waiting += filter(None, [name.rpartition(".")[0]])
+        if top not in packages and not _is_in_project(_locate(top, specs)):
+            continue
+        if (source := _source_of(name, specs)) is None:
+            continue
+        found[name] = source
+        waiting += source.imports
+        if source.imports_dynamically:
+            waiting += _modules_below(top, _locate(top, specs))
+    return [found[name] for name in sorted(found)]
+
+
+def _source_of(name: str, specs: dict[str, ModuleSpec | None]) -> Source | None:
+    """Return the text that a module was imported from, or will be. Only an unknown module's file is read."""
+    if (module := sys.modules.get(name)) is None:
+        source = _pinned.get(name) or _read(name, _locate(name, specs))
+        pin(filter(None, [source]))
+        return source
+    loader = getattr(module, "__dict__", {}).get("__loader__")  # a reload replaces it
+    if isinstance(loader, _PinnedLoader):
+        return loader.source
+    if name not in _imported or _imported[name][0] is not loader:
+        _imported[name] = loader, _read(name, _locate(name, specs))
+    return _imported[name][1]
+
+
+def _is_foreign(name: str) -> bool:
+    top = name.partition(".")[0]
+    return top in BUNDLED or (top in sys.stdlib_module_names and top != "__main__")
+
+
+def _is_in_project(spec: ModuleSpec | None) -> bool:
+    """Return whether a top-level module or package lies outside the folders of installed packages."""
+    places = [] if spec is None else [*(spec.submodule_search_locations or ()), *filter(None, [spec.origin])]
+    return bool(places) and not (
+        places[0].startswith(_INSTALLED) or _INSTALLED_FOLDERS.intersection(Path(places[0]).parts)
+    )
+
+
+def _locate(name: str, known: dict[str, ModuleSpec | None]) -> ModuleSpec | None:
+    """Find a module without importing it or its packages."""
+    if name not in known:
+        known[name] = None
+        parent = name.rpartition(".")[0]
+        attributes = getattr(sys.modules.get(name), "__dict__", {})
+        with suppress(ImportError, ValueError, KeyError, AttributeError):
+            if file := attributes.get("__file__"):
+                folders = attributes.get("__path__")
+                known[name] = spec = ModuleSpec(name, None, origin=file)
+                spec.submodule_search_locations = None if folders is None else list(folders)
+            elif not parent:
+                known[name] = find_spec(name)
+            elif (outer := _locate(parent, known)) and (folders := outer.submodule_search_locations):
+                known[name] = _find_in(name, list(folders))
+    return known[name]
+
+
+def _find_in(name: str, folders: Sequence[str]) -> ModuleSpec | None:
+    # Under its whole name, a package without `__init__.py` could be found only once its parent is imported.
+    inner = [str(path) for folder in folders if (path := Path(folder, name.rpartition(".")[2])).is_dir()]
+    spec = PathFinder.find_spec(name.rpartition(".")[2], folders)
+    if spec is not None and spec.origin is None:
+        spec.submodule_search_locations = inner
+    return spec
+
+
+def _read(name: str, spec: ModuleSpec | None) -> Source | None:
+    if spec is None or not (spec.origin or "").endswith(".py"):
+        return None
+    file = str(spec.origin)
+    try:
+        text = decode_source(Path(file).read_bytes())
+    except (OSError, SyntaxError, ValueError):
+        return None
+    text += "\n" * (text[-1:] not in ("", "\n"))  # as `inspect.getsource` does, which earlier releases hashed
+    return Source(name, file, text, is_package=spec.submodule_search_locations is not None)
+
+
+def _modules_below(package: str, spec: ModuleSpec | None) -> Iterator[str]:
+    for folder in (spec and spec.submodule_search_locations) or ():
+        for file in Path(folder).rglob("*.py"):
+            parts = file.relative_to(folder).with_suffix("").parts
+            if not any("." in part or part in _INSTALLED_FOLDERS for part in parts):
+                yield ".".join((package, *parts)).removesuffix(".__init__")
+
+
+def _imported_names(statements: Iterable[ast.AST], package: str) -> Iterator[str]:
+    for statement in statements:
+        match statement:
+            case ast.Import(names=names):
+                yield from (alias.name for alias in names)
+            case ast.ImportFrom(module=module, names=names, level=level):
+                with suppress(ImportError):
+                    origin = resolve_name("." * level + (module or ""), package)
+                    yield from (origin, *(f"{origin}.{alias.name}" for alias in names))
+            case _:
+                for block in _BLOCKS:
+                    yield from _imported_names(getattr(statement, block, ()), package)
+
+
+def _definitions(
+    statements: Iterable[ast.AST], lines: Sequence[str], *, in_class: bool = False
+) -> Iterator[str]:
+    for statement in statements:
+        match statement:
+            case ast.FunctionDef() | ast.AsyncFunctionDef():
+                first = min(node.lineno for node in (statement, *statement.decorator_list))
+                yield from lines[first - 1 : statement.end_lineno]
+            case ast.ClassDef():
+                yield lines[statement.lineno - 1]
+                yield from _definitions(statement.body, lines, in_class=True)
+            case ast.AnnAssign() if in_class:
+                yield f"{ast.unparse(statement.target)}: {ast.unparse(statement.annotation)}"
+            case _:
+                for block in _BLOCKS:
+                    yield from _definitions(getattr(statement, block, ()), lines, in_class=in_class)
+
+
+def _encode(text: str) -> bytes:
+    return text.encode(errors="surrogatepass")
+
+
+# -- serving imports from the texts that were read
+
+_pinned: dict[str, Source] = {}
+"""The modules that are not imported yet."""
+_pin_count = 0
+_for_good = ExitStack()
+
+
+@contextmanager
+def pinned_imports(*sources: Source) -> Iterator[None]:
+    """Within the block, import `sources`, and all that `find_sources` reads, from their texts instead of the files."""
+    global _pin_count  # noqa: PLW0603 - the import system belongs to the process
+    if not _pin_count:
+        sys.meta_path.insert(0, _finder)
+    _pin_count += 1
+    pin(sources)
+    try:
+        yield
+    finally:
+        _pin_count -= 1
+        if not _pin_count:
+            _pinned.clear()
+            with suppress(ValueError):
+                sys.meta_path.remove(_finder)
+
+
+def pin(sources: Iterable[Source]) -> None:
+    """Add modules to the active `pinned_imports`."""
+    for source in sources if _pin_count else ():
+        if source.name not in sys.modules:
+            _pinned.setdefault(source.name, source)
+
+
+def pin_for_good(sources: Iterable[Source]) -> None:
+    """Import these modules from their texts for the rest of the process."""
+    _for_good.enter_context(pinned_imports(*sources))
+
+
+def pinned_sources(machine: type) -> tuple[Source, ...]:
+    """Return the sources of a class if the process imports them from their texts, or else none."""
+    return tuple(sources_of(machine).modules) if _pin_count else ()
+
+
+def import_pinned(name: str) -> ModuleType:
+    """Import a module. Within `pinned_imports`, the code that runs is exactly the text that identifies it."""
+    before = set(_pinned)
+    if _pin_count:
+        find_sources([name])
+    try:
+        return import_module(name)
+    except BaseException:
+        for added in _pinned.keys() - before:  # the next attempt should see the corrected files
+            del _pinned[added]
+        raise
+
+
+class _PinnedFinder(MetaPathFinder):
+    def find_spec(
+        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if (source := _pinned.get(name)) is not None:
+            return spec_for(source, name)
+        # The folder of a package without `__init__.py` may be gone as well.
+        if any(pinned.startswith(f"{name}.") for pinned in list(_pinned)):
+            return PathFinder.find_spec(name, path) or ModuleSpec(name, None, is_package=True)
+        return None
+
+
+def spec_for(source: Source, name: str) -> ModuleSpec | None:
+    """Return a specification that loads `source` as the module `name`, whatever its file holds now."""
+    folders = [str(Path(source.file).parent)] if source.is_package else None
+    loader = _PinnedLoader(name, source)
+    return spec_from_file_location(name, source.file, loader=loader, submodule_search_locations=folders)
+
+
+class _PinnedLoader(SourceFileLoader):
+    """Compiles a known text. Cached bytecode is never used: it passes for current after a quick edit of equal size."""
+
+    def __init__(self, name: str, source: Source) -> None:
+        super().__init__(name, source.file)
+        self.source = source
+        self.pinned_text = source.text
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        _pinned.pop(self.source.name, None)  # a program that imports it again asks for the file
+
+    def get_source(self, fullname: str) -> str:
+        return self.source.text
+
+    def get_code(self, fullname: str) -> CodeType:
+        return compile(self.source.text, self.source.file, "exec", dont_inherit=True)
+
+
+_finder = _PinnedFinder()

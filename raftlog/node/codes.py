@@ -1,0 +1,95 @@
+"""The port through which a node identifies its classes and runs earlier code, and its adapter within the process.
+
+Real nodes run earlier code in helper processes (`raftlog.upgrade.stored_codes`).
+"""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+from typing import Protocol, TypeVar
+
+from raftlog.core.deployment import Code
+from raftlog.core.entry import Entry
+from raftlog.core.ids import GroupId, Index
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progress, Setup
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.offload import Offload
+from raftlog.util.text import describe_error
+
+T = TypeVar("T")
+
+
+class Helper(Protocol):
+    """An `OldState` that does not block the event loop. Each method may raise `OldCodeUnusable`."""
+
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None: ...
+
+    async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress: ...
+
+    def write(self) -> AsyncIterator[bytes | SharedFile]: ...
+
+    def close(self) -> None:
+        """Release the state, even if a command is still running. Never blocks or raises."""
+        ...
+
+
+class Codes(Protocol):
+    """The code that a node has now, and the code that it was started with before."""
+
+    hosts_differ: bool
+    """Whether the operator has said that this node's constants are meant to differ from those of other hosts."""
+
+    def code_of(self, make: Callable[[], StateMachine]) -> Code:
+        """Return the identity of a class that the node runs."""
+        ...
+
+    def is_accepted(self, code: Code) -> bool:
+        """Return whether the operator lets this code take over, even with a loss or after an unverified replay."""
+        ...
+
+    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
+        """Return whether a later start could run this class in a helper."""
+        ...
+
+    async def open(self, setup: Setup) -> Helper:
+        """Start a helper with the code in `setup`. Raises OldCodeUnusable if the node never had that code."""
+        ...
+
+    async def on_in_force(self, group: GroupId) -> None:
+        """Note that the node's code runs a group now."""
+        ...
+
+    async def keep_dropped(self, group: GroupId, index: Index, attributes: bytes) -> str:
+        """Store the attributes from before a switch that drops some of them, and return where. Raises OSError."""
+        ...
+
+
+class LocalHelper:
+    """A `Helper` in the node's own process, for a class that is imported there."""
+
+    def __init__(self, make: Callable[[], StateMachine], setup: Setup, offload: Offload) -> None:
+        self._offload = offload
+        self._state = _guarded(OldState, make, setup)
+
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None:
+        await self._offload.feed(pieces, partial(_guarded, self._state.restore))
+
+    async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
+        return await self._offload.run(partial(_guarded, self._state.apply, entries, digested))
+
+    async def write(self) -> AsyncIterator[bytes | SharedFile]:
+        pieces = await self._offload.run(partial(_guarded, self._state.write))
+        while (piece := await self._offload.run(partial(_guarded, next, pieces, None))) is not None:
+            yield piece
+
+    def close(self) -> None:
+        """Do nothing: a command may still use the state, whose files go with it."""
+
+
+def _guarded(work: Callable[..., T], *arguments: object) -> T:
+    try:
+        return work(*arguments)
+    except (*USER_ERRORS, LocalFailure) as error:
+        raise OldCodeUnusable(describe_error(error)) from error

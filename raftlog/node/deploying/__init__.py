@@ -1,0 +1,15 @@
+"""Changes a group's code at one log entry, so that new code never runs old commands.
+
+A node whose code is not in force is a *standby*: it votes and stores entries, and a helper follows the log with the
+earlier code. Once a majority of the voters has the same new code, the leader appends a mark and holds all commands. The
+standbys *cross*: each stores the old code's snapshot at the mark, and restores it with its own class. One of them then
+begins a term with the switch. An attempt that fails leaves no switch in the log, and the old code goes on.
+
+- `deployer`: a replica's side of all this, and its messages to the leader. Start here.
+- `standby`: follows the log with the earlier code, rehearses, and crosses.
+- `switching`: the leader decides on the next code, and conducts the crossing.
+- `marks`: puts digests of the state into the log, and decides when a replica has verified its replay.
+- `parts`: what these components use of their replica.
+
+`raftlog.node.codes` is the port through which a node identifies its classes, and reaches earlier code.
+"""

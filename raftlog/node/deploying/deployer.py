@@ -1,0 +1,511 @@
+"""`Deployer`: one replica's part in deployments. Decides when the replica stands by, and talks to the leader."""
+
+import asyncio
+from typing import Final
+
+from raftlog.core.deployment import (
+    Code,
+    CodeNotice,
+    CodeReport,
+    CodeStatus,
+    Crossing,
+    Deployment,
+    Stage,
+    Switch,
+    encode_record,
+)
+from raftlog.core.digests import Origin
+from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
+from raftlog.core.persistent_state import Recovered
+from raftlog.core.versions import LOGS_CODE
+from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
+from raftlog.machine.applying.group_state import RestoredState
+from raftlog.node.codes import Codes
+from raftlog.node.deploying.marks import Marks
+from raftlog.node.deploying.parts import ReplicaParts
+from raftlog.node.deploying.standby import Standby
+from raftlog.node.deploying.switching import Switching
+from raftlog.storage.snapshots import Manifest
+from raftlog.transport.peer.connection_log import OnEvent
+
+STANDBY_ORIGIN: Final = Origin(1 << 63, 1 << 63)
+"""The origin that a standby reports, so that the core compares no digests with it. Marks and switches do that."""
+_REPEATS_PER_TIMEOUT: Final = 4
+"""How often a report or a notice is repeated within an election timeout."""
+_LIFETIME_TIMEOUTS: Final = 2
+"""Election timeouts after which a report or a notice that was not repeated is forgotten."""
+
+
+class Deployer:
+    """Connects a replica with its `Standby`, its `Marks` and, while it leads, its `Switching`.
+
+    A follower that runs the code in force, and waits for nothing, sends no message. Without a `Codes` port the node
+    names no code, and its applier runs every entry.
+    """
+
+    def __init__(self, replica: ReplicaParts, recovered: Recovered, on_event: OnEvent) -> None:
+        self._replica = replica
+        self._context = context = replica.context
+        self._raft, self._state = replica.raft, replica.raft.state
+        self._applier, self._queue = replica.applier, replica.apply_queue
+        self._on_event = on_event
+        self._codes: Codes | None = context.codes
+        self._surroundings = tuple(sorted(context.surroundings(self._applier.class_versions.newest).items()))
+        first = recovered.base.membership
+        self._is_founder = first.index == 0 and first.membership.member(self._state.node) is not None
+        self._is_empty_at_start = not recovered.last
+        self.marks = Marks(
+            replica, self._surroundings, is_newcomer=not recovered.last and not self._is_founder
+        )
+        self.standby: Standby | None = None
+        self._last_standby: Standby | None = None
+        """The standby from before a fetched snapshot, whose findings the next one keeps."""
+        self._task: asyncio.Task[object] | None = None
+        self._is_accepted = self._codes is not None and self._codes.is_accepted(self._applier.code)
+        self._has_served = False
+        """Whether the node has been ready in this group, as a standby or with its own code."""
+        self._announced: Deployment | None = None
+        """The last deployment under which the node's own class has run in this process."""
+        self._settled_term: Term = 0
+        self._is_prepared = False
+        self._own_turn_after: Index = 0
+        """The last switch to other code that the node's own class has run into."""
+        self.is_unchecked = False
+        """Whether the node's changed class has yet to pass its comparison with the old class."""
+        # On a follower.
+        self._notice: CodeNotice | None = None
+        self._notice_at: Micros = 0
+        self._sent: tuple[NodeId | None, CodeReport | None] = None, None
+        self._send_at: Micros = 0
+        # On the leader.
+        self.switching: Switching | None = None
+        self._reports: dict[NodeId, tuple[CodeReport, Micros]] = {}
+        self._notified: dict[NodeId, CodeNotice] = {}
+        self._notify_at: Micros = 0
+        self._prepare_first_switch(recovered)
+
+    def _prepare_first_switch(self, recovered: Recovered) -> None:
+        """Let the first entry of a new history name its leader's code, so that no state is ever without one."""
+        state = self._state
+        begins = recovered.last + 1 in (1, state.membership.new_history_at)
+        if self._codes is not None and begins and state.membership.versions.level >= LOGS_CODE:
+            state.prepared_switch = state.log.last, self._switch_to(self._applier.code, None)
+
+    def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
+        return encode_record(Switch(None if crossing is None else crossing.marked, self._surroundings, code))
+
+    # -- standing by
+
+    def foreign_code(self, deployment: Deployment | None) -> Code | None:
+        """Return the code of a state with this deployment, unless the node's own class may run that code.
+
+        A state from before the log's first switch belongs to the code of that switch.
+        """
+        code = self._replica.replay.first_code if deployment is None else deployment.code
+        return None if self._applier.may_run(code) else code
+
+    def stand_by(
+        self, base: Manifest | None, code: Code | None, deployment: Deployment | None = None
+    ) -> None:
+        """Become a standby at the snapshot `base`, with a helper for `code` unless that is None."""
+        assert self._codes is not None, "without the port, every entry runs"
+        earlier = self._last_standby
+        self.stop_standing_by()
+        standby = self.standby = Standby(
+            self._replica, self._codes, self._on_event, self._take_over, is_accepted=self._is_accepted
+        )
+        standby.learn(deployment)
+        if earlier is None:
+            self._on_event("stands by, because its code is not in force", {"code": str(self._applier.code)})
+        else:
+            standby.continue_from(earlier)
+        self._last_standby = standby
+        self._replica.proposals.abandon_proposals()
+        self._queue.stand_by(0 if base is None else base.meta.last.index)
+        self._task = self._context.start_background(standby.run(base, code, self._own_turn_after))
+        self._context.schedule_full_run()
+
+    def stop_standing_by(self) -> None:
+        """End the standby's work, because the state is about to be replaced."""
+        if self._task is not None and self._task is not asyncio.current_task():
+            self._task.cancel()
+        self.standby = self._task = None
+        self.marks.on_replaced()
+
+    def _take_over(self, base: Manifest, state: RestoredState | None) -> None:
+        self._last_standby = None
+        self._state.fence.cancel_request()
+        self._replica.restorer.take_over(base, state)
+
+    def on_refused(self, refusal: OtherCode | ReplayDiffers) -> None:
+        """React to an entry that the applier has refused."""
+        applier, restorer = self._applier, self._replica.restorer
+        if isinstance(refusal, ReplayDiffers):
+            self._replica.replay.on_log_differs(refusal)
+            self._context.schedule_full_run()
+            return
+        if applier.deployment is None:
+            # The entries so far belong to that code too, so the state that they have given here is void.
+            self._replica.replay.on_code_named(refusal.needed)
+            restorer.begin()
+        elif not applier.has_own_state:  # the switch to the own code was not committed after all
+            restorer.begin()
+        else:
+            number = applier.deployment.number + 1
+            known = Deployment(refusal.needed, refusal.index, self._state.log_time, (), number)
+            # A node that was serving has peers with the new state. Otherwise a helper may know the code.
+            self._has_served = self._replica.health.has_caught_up and self._raft.leader != self._state.node
+            self._own_turn_after = refusal.index
+            self.stand_by(
+                restorer.usable_snapshot, None if self._has_served else applier.deployment.code, known
+            )
+
+    def accept(self) -> list[str]:
+        """Let the node's code take over in spite of the standby's failure, and return that failure."""
+        standby = self.standby
+        if standby is None or standby.stage is not Stage.FAILED:
+            return []
+        self._is_accepted, self._last_standby = True, None
+        self._replica.restorer.begin()
+        return [standby.problem.partition(". ")[0]]
+
+    # -- what the replica may do
+
+    @property
+    def deployment(self) -> Deployment | None:
+        """The newest deployment that this node knows of."""
+        return self._applier.deployment if self.standby is None else self.standby.deployment
+
+    @property
+    def is_in_force(self) -> bool:
+        """Whether the log names the node's code, as far as the node knows."""
+        return self.deployment is not None and self._applier.may_run(self.deployment.code)
+
+    @property
+    def has_whole_log(self) -> bool:
+        """Whether a standby has stored an entry that its leader has committed, and knows which code is in force."""
+        state, standby = self._state, self.standby
+        has_heard = self._notice is not None or (self._raft.leads and self.deployment is not None)
+        is_following = standby is not None and not standby.why_no_state and self._raft.leads
+        index = self._replica.applied if is_following else min(state.committed, state.log.durable)
+        return has_heard and state.log.term_at(index) == state.term
+
+    @property
+    def stage(self) -> Stage:
+        if (standby := self.standby) is None:
+            return Stage.RUNS
+        return Stage.OUTDATED if self._is_outdated and standby.stage is Stage.PREPARING else standby.stage
+
+    @property
+    def _is_outdated(self) -> bool:
+        """Whether a switch to other code came after this node's start. A move of replicas must not undo that switch."""
+        deployment = self.deployment
+        if deployment is None or deployment.number == 1 or self._applier.may_run(deployment.code):
+            return False
+        is_served = self._notice is None or self._notice.is_served
+        return is_served and not self._raft.leads and self._context.started_at < deployment.log_time
+
+    @property
+    def is_serving_by_proxy(self) -> bool:
+        """Whether a standby has done its part, and its leader serves the group."""
+        notice, stage = self._notice, self.stage
+        if self.standby is None or self._raft.leader is None or stage is Stage.FAILED:
+            return False
+        if notice is not None and notice.is_served and notice.crossing is None:
+            self._has_served |= notice.stage is stage and stage in (Stage.READY, Stage.OUTDATED)
+        return self._has_served and not (self.switching is not None and self.switching.is_stuck)
+
+    @property
+    def why_not_ready(self) -> str:
+        """Why this replica keeps its node from being ready, or ""."""
+        if self.standby is None:
+            return "" if self.marks.is_verified else "the node has yet to verify its state against the log"
+        if self.stage is Stage.FAILED:
+            return "the node's code cannot take over the state: see `raftlog status`"
+        return "" if self.is_serving_by_proxy else "the node prepares to switch to its new code"
+
+    @property
+    def holds_commands(self) -> bool:
+        """Whether this leader must not append commands yet.
+
+        An entry that the leader has yet to apply may be a switch, after which its class no longer fits the commands.
+        """
+        if self._codes is None:
+            return False
+        if self._state.holds_log or self.standby is not None or not self._applier.has_own_state:
+            return True
+        return self._is_settling or not self.marks.is_verified
+
+    @property
+    def _is_settling(self) -> bool:
+        """Whether this leader has yet to apply an entry that may be a switch to other code."""
+        if self._settled_term == self._state.term:
+            return False
+        deployment, applied = self.deployment, self._replica.applied
+        if deployment is None or not (deployment.code.id or self._applier.code.id):
+            return self._queue.awaits_state and bool(self._applier.code.id)
+        if self._queue.awaits_state or self._state.log.term_at(applied + 1) not in (None, self._state.term):
+            return True
+        self._settled_term = self._state.term
+        return False
+
+    @property
+    def why_stuck(self) -> str:
+        """Why this leader rejects commands instead of holding them, or ""."""
+        if self.switching is None or not self.switching.is_stuck or self.standby is None:
+            return ""
+        return f"no node runs the code in force, and the switch waits for {self.switching.waits_for or 'a majority'}"
+
+    @property
+    def problem(self) -> str:
+        """A sentence about what needs an operator, or ""."""
+        if self.standby is not None:
+            return self.standby.problem or self.why_stuck
+        if self.deployment is None and self.switching is not None and self.switching.waits_for:
+            return f"new code would still replay old commands; the protection waits for {self.switching.waits_for}"
+        return ""
+
+    @property
+    def status(self) -> CodeStatus | None:
+        """The code in force and the node's own, for operators; None if the node names no code."""
+        if self._codes is None:
+            return None
+        deployment = self.deployment
+        return CodeStatus(
+            in_force="" if deployment is None else str(deployment.code),
+            since=0 if deployment is None else deployment.since,
+            since_time=0 if deployment is None else deployment.log_time,
+            per_host=() if deployment is None else deployment.code.per_host,
+            own=str(self._applier.code),
+            stage=self.stage.name.lower(),
+            waits_for="" if self.switching is None else self.switching.waits_for,
+        )
+
+    # -- inputs
+
+    def on_applied(self, entry: Entry, now: Micros) -> None:
+        """Note an entry that the node's own class has applied."""
+        if self._codes is None:
+            return
+        self.marks.on_applied(entry, now)
+        if entry.kind is not EntryKind.COMMANDS:
+            self._note_deployment()
+
+    def _note_deployment(self) -> None:
+        deployment, earlier = self._applier.deployment, self._announced
+        if deployment is None or self._codes is None or not self._applier.has_own_state:
+            return
+        if earlier is None or earlier.since != deployment.since:
+            self._announced = deployment
+            self._replica.replay.on_code_named(deployment.code)
+            self._context.start_background(self._codes.on_in_force(self._replica.group))
+            if deployment.number > 1 and deployment.since == self._applier.applied.index:
+                self._on_event(
+                    "its code is in force", {"code": str(deployment.code), "index": deployment.since}
+                )
+            self._context.schedule_full_run()
+
+    def receive(self, sender: NodeId, frame: CodeReport | CodeNotice) -> None:
+        """Take a follower's report or the leader's notice."""
+        if self._codes is None or frame.term != self._state.term:
+            return
+        now = self._context.clock.monotonic()
+        if isinstance(frame, CodeReport):
+            self._reports[sender] = frame, now
+        elif not self._raft.leads:
+            if not frame.is_served and (self._notice is None or self._notice.is_served):
+                self._send_at = now
+            self._notice, self._notice_at = frame, now
+        self._context.schedule_full_run()
+
+    # -- runs
+
+    def run(self, now: Micros) -> None:
+        """Do whatever is due, in a full run of the replica."""
+        state = self._state
+        if self._codes is None:
+            return
+        state.holds_version = self.is_unchecked or self.standby is not None or self._is_taking_over
+        if state.membership.versions.level < LOGS_CODE:
+            return
+        if self.switching is not None and (not self._raft.leads or self.switching.term != state.term):
+            self.switching.end()
+            self.switching, self._reports, self._notified = None, {}, {}
+        if self.standby is None and not self._queue.awaits_state:
+            self._note_deployment()
+            self.marks.note_progress()
+        if self._raft.leads:
+            self._notice = None
+            crossing = self._lead(now)
+        else:
+            crossing = self._follow(now)
+        if (standby := self.standby) is not None:
+            deployment = standby.deployment
+            is_behind = deployment is not None and self._applier.may_run(deployment.code)
+            standby.crossing = crossing
+            standby.may_prepare = not (self._is_outdated or self.is_unchecked or is_behind)
+            standby.wake()
+            self._request_snapshot(standby.wanted_snapshot, crossing)
+        elif (index := self._replica.replay.snapshot_that_helps(self._leaders_deployment)) > 0:
+            self._request_snapshot(index, None)
+        self._prepare_switch(crossing)
+
+    @property
+    def _leaders_deployment(self) -> Deployment | None:
+        return None if self._notice is None else self._notice.deployment
+
+    @property
+    def _is_taking_over(self) -> bool:
+        return bool(self._applier.code.id) and (self._queue.awaits_state or not self._applier.has_own_state)
+
+    def _request_snapshot(self, index: int, crossing: Crossing | None) -> None:
+        fence = self._state.fence
+        if self._raft.leads or not index:
+            return
+        if fence.min_snapshot_index != index or (crossing is not None and crossing.has_snapshot):
+            fence.ask_at = min(fence.ask_at, self._state.now)
+        fence.min_snapshot_index, fence.restored_at = index, min(fence.restored_at, index - 1)
+
+    def _prepare_switch(self, crossing: Crossing | None) -> None:
+        """Have this node begin its term with the switch, should it be elected after crossing."""
+        state, standby = self._state, self.standby
+        if crossing is not None and standby is not None and standby.crossed == crossing.at:
+            state.prepared_switch = crossing.at, self._switch_to(crossing.code, crossing)
+            self._is_prepared = True
+        elif self._is_prepared and self._raft.leader is not None:
+            state.prepared_switch, self._is_prepared = None, False
+
+    def _own_report(self) -> CodeReport:
+        state, standby, deployment = self._state, self.standby, self.deployment
+        if standby is None:
+            is_usable = self._queue.can_serve and not state.fence.needs_replacement
+            return CodeReport(
+                state.group,
+                state.term,
+                code=self._applier.code if deployment is None and is_usable else None,
+                has_state=not self._queue.stopped,
+                stage=Stage.FAILED if self._queue.stopped else Stage.RUNS,
+                is_verified=not self.marks.wants_record,
+                marked=self.marks.own,
+            )
+        return CodeReport(
+            state.group,
+            state.term,
+            self._applier.code,
+            self.stage,
+            has_state=not standby.why_no_state,
+            may_differ=self._may_differ,
+            marked=None if standby.why_no_state else standby.marked,
+            crossed=standby.crossed,
+            cannot_cross=standby.cannot_cross,
+            crossing_time=standby.crossing_time,
+        )
+
+    @property
+    def _may_differ(self) -> bool:
+        """Whether constants that differ from the code in force belong to this host, and are no deployment.
+
+        That is so for the nodes that a log begins with, and for the second node of a cluster. But a node that waits
+        for a deployment of this class in another group knows better.
+        """
+        assert self._codes is not None, "a standby has the port"
+        deployment = self.deployment
+        if self._codes.hosts_differ:
+            return True
+        if deployment is None or self._announced is not None or not self._is_empty_at_start:
+            return False
+        is_second = len(set(self._state.membership.voters) - {self._state.node}) == 1
+        return (
+            (self._is_founder or is_second)
+            and deployment.number <= len(self._state.membership.ids)
+            and not self._context.awaits_deployment(self._applier.code)
+        )
+
+    def stands_by_for_deployment(self, code: Code) -> bool:
+        """Return whether this replica has `code`, and stands by although it has a past."""
+        has_past = self._announced is not None or not self._is_empty_at_start
+        return self.standby is not None and has_past and self._applier.code == code
+
+    def _follow(self, now: Micros) -> Crossing | None:
+        """Report to the leader if this node waits for something, and return the crossing that the leader asks for."""
+        state, leader, notice = self._state, self._raft.leader, self._notice
+        timeout = state.settings.election_timeout
+        if notice is not None and (
+            notice.term != state.term or now > self._notice_at + _LIFETIME_TIMEOUTS * timeout
+        ):
+            notice = self._notice = None
+        if self.standby is not None and notice is not None:
+            self.standby.learn(notice.deployment)
+        report = self._own_report()
+        is_waiting = report != CodeReport(state.group, state.term) or (
+            notice is not None and not notice.is_served
+        )
+        if leader is not None and (is_waiting or self._sent[1] is not None):
+            if (leader, report) != self._sent or now >= self._send_at:
+                self._context.send(report, leader)
+                self._send_at = now + timeout // _REPEATS_PER_TIMEOUT
+            self._sent = leader, report if is_waiting else None
+            self._context.schedule_full_run_at(self._send_at, now)
+        return None if notice is None else notice.crossing
+
+    def _lead(self, now: Micros) -> Crossing | None:
+        state, standby = self._state, self.standby
+        if self.switching is None:
+            self.switching = Switching(self._replica, self.marks, self._surroundings, self._on_event)
+        switching, timeout = self.switching, state.settings.election_timeout
+        self._reports = {
+            node: (report, at)
+            for node, (report, at) in self._reports.items()
+            if report.term == state.term
+            and now < at + _LIFETIME_TIMEOUTS * timeout
+            and state.membership.member(node)
+        }
+        reports = {node: report for node, (report, _) in self._reports.items()}
+        reports[state.node] = self._own_report()
+        # The leader decides only once it knows the code in force at the end of its log.
+        has_no_state = standby is not None and bool(standby.why_no_state)
+        applied = self._replica.applied
+        is_current = state.log.term_at(applied) == state.term and applied >= switching.switch_index
+        if has_no_state or switching.crossing is not None or (is_current and not self._queue.awaits_state):
+            if state.committed >= switching.switch_index and (standby is None or self.deployment is not None):
+                switching.run(self.deployment, reports, now)
+            if switching.crossing is None and standby is None and applied >= switching.switch_index:
+                self._log_acceptance(switching, now)
+                self.marks.lead(reports, now)
+        elif standby is not None and (
+            runners := [node for node, each in reports.items() if each.stage is Stage.RUNS]
+        ):
+            self._raft.transfer(runners[0], now, even_if_unfit=True)
+        self._notify(switching, reports, now)
+        return switching.crossing
+
+    def _log_acceptance(self, switching: Switching, now: Micros) -> None:
+        """Append a switch to the same code after `raftlog accept`. Replicas that differ before it fetch a state."""
+        deployment = self._applier.deployment
+        if deployment is not None and deployment.since <= self._applier.checks_digests_after:
+            switching.append_switch(deployment.code, now)
+            self._replica.snapshot_schedule.request()
+
+    def _notify(self, switching: Switching, reports: dict[NodeId, CodeReport], now: Micros) -> None:
+        state, is_standby = self._state, self.standby is not None
+        is_due = now >= self._notify_at
+        if is_due:
+            self._notify_at = now + state.settings.election_timeout // _REPEATS_PER_TIMEOUT
+        waiting = [
+            node for node, each in reports.items() if each.stage is not Stage.RUNS and node != state.node
+        ]
+        for peer in state.peers if is_standby else waiting:
+            stage = reports[peer].stage if peer in reports else Stage.RUNS
+            notice = CodeNotice(
+                state.group, state.term, self.deployment, switching.crossing, stage, not is_standby
+            )
+            if is_due or notice != self._notified.get(peer):
+                self._context.send(notice, peer)
+                self._notified[peer] = notice
+            # Without a state, a standby would not learn of new groups.
+            if is_due and state.group == META_GROUP and peer in reports and not reports[peer].has_state:
+                if self._applier.group_list.changes:
+                    self._context.send(self._applier.group_list, peer)
+        if waiting or is_standby or switching.crossing is not None or self.deployment is None:
+            self._context.schedule_full_run_at(self._notify_at, now)

@@ -1,0 +1,235 @@
+"""`Marks`: puts digests of the state into the log, and decides when a replica has verified its own replay.
+
+A node's own records (`raftlog.node.results`) cannot help a node that starts empty, or a restore. So the leader appends
+a mark now and then, and afterwards a record of the digests on which the replicas agree. `Applier` checks each record.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from raftlog.core.deployment import MARK, CodeReport, Marked, Record, Surroundings, encode_record, record_in
+from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.ids import EntryId, Index, Micros, NodeId
+from raftlog.core.ready import Proposed
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.state_parts import digest_for_mark
+from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.node.deploying.parts import ReplicaParts
+from raftlog.node.digest_budget import digest_cost
+from raftlog.node.fork import ForkFailed
+from raftlog.node.results.state_recorder import SMALL_STATE
+
+MARK_INTERVAL: Final[Micros] = 60_000_000
+"""The min time between a command and a mark that no replica has asked for."""
+_SHARE: Final = 300
+"""Such marks take at most one part in this many of the time."""
+_REPLAY_BUDGET: Final[Micros] = 1_000_000
+"""How long a replay may spend on the digests of old marks. At further marks it compares only the results."""
+_TIMEOUT: Final[Micros] = 10_000_000
+"""How long the leader waits for digests, on top of four times their estimated cost."""
+_encode = msgspec.msgpack.encode
+
+
+class Marks:
+    """One replica's digests at marks and, while it leads, the marks and records that it appends.
+
+    A replica that is new, or whose surroundings differ from the leader's, is *unverified* from its first command that
+    its own records do not cover. It serves again once it has passed a record that covers all commands up to the point
+    where it caught up.
+    """
+
+    def __init__(self, replica: ReplicaParts, surroundings: Surroundings, *, is_newcomer: bool) -> None:
+        self._replica = replica
+        self._context = replica.context
+        self._applier = replica.applier
+        self._state = replica.raft.state
+        self._surroundings = surroundings
+        self._is_newcomer = is_newcomer
+        self._replay_cost: Micros = 0
+        self._digested_at: Index = 0
+        """The last mark for whose digest applying has waited."""
+        self._last_command: Index = 0
+        """The last entry with commands that the node's own records do not cover."""
+        self._checked_to: Index = 0
+        """The last mark whose record this replica has passed."""
+        self._caught_up_at: Index | None = None
+        self._is_cleared = False
+        self.own: Marked | None = None
+        """This replica's digests at a mark of the current term that has no record yet."""
+        self.pending: EntryId | None = None
+        """The mark that this node has appended, and has not followed with a record."""
+        self._deadline: Micros = 0
+        self._asked_again_at: Micros = 0
+        self._changed_at: Micros | None = None
+        """When the first command since the last mark was applied."""
+        self._applier.digests_mark = self._digests_at_once
+
+    # -- on every replica
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the state may be served."""
+        if self._is_cleared:
+            return True
+        deployment = self._applier.deployment
+        if deployment is None or not deployment.code.id or not self._is_in_doubt:
+            return True
+        return self._checked_to >= min(self._last_command, self._caught_up_at or self._last_command)
+
+    @property
+    def _is_in_doubt(self) -> bool:
+        deployment = self._applier.deployment
+        is_elsewhere = deployment is not None and deployment.surroundings != self._surroundings
+        return not self._is_cleared and (self._is_newcomer or is_elsewhere)
+
+    @property
+    def wants_record(self) -> bool:
+        return self._caught_up_at is not None and not self.is_verified
+
+    def note_progress(self) -> None:
+        """End the doubt about a replica that has caught up, once it is verified."""
+        if not self._is_cleared and self._replica.health.has_caught_up:
+            self._caught_up_at = self._caught_up_at or self._replica.applied
+            self._is_cleared = self.is_verified
+
+    def on_replaced(self) -> None:
+        """Start afresh, because a snapshot replaces the state."""
+        self.own, self._last_command, self._checked_to, self._caught_up_at = None, 0, 0, None
+
+    def on_applied(self, entry: Entry, now: Micros) -> None:
+        """Note an entry that the node's own class has applied. A no-op ends its time slice."""
+        if entry.kind is EntryKind.COMMANDS:
+            if entry.index > self._replica.replay.verify_to:
+                self._last_command = entry.index
+            self._changed_at = self._changed_at or now
+        elif entry.kind is EntryKind.NO_OP and entry.payload == MARK:
+            self._changed_at = self.own = None
+            if entry.term == self._state.term:
+                self._digest_own_state()
+        elif (record := record_in(entry)) is not None:
+            self.own, own = None, self._applier.marked
+            if (logged := record.marked) is not None and own is not None and own.index == logged.index:
+                if logged.state is None or self._digested_at == own.index:
+                    self._checked_to = logged.index
+            self._context.schedule_full_run()
+
+    def _digests_at_once(self, index: Index) -> bool:
+        """Decide, on the state machine's thread, whether applying waits for the digest of a mark."""
+        if self._replica.replay.queries_write or index <= self._applier.checks_digests_after:
+            self._digested_at = index  # there is nothing to compare
+            return False
+        if self._caught_up_at is not None:
+            is_digested = self._size <= SMALL_STATE or not self.is_verified
+        else:
+            self._replay_cost += digest_cost(self._size)
+            is_digested = self._replay_cost <= _REPLAY_BUDGET
+        self._digested_at = index if is_digested else self._digested_at
+        return is_digested
+
+    def _digest_own_state(self) -> None:
+        applier, marked = self._applier, self._applier.marked
+        assert marked is not None, "a mark was applied"
+        is_users = applier.deployment is not None and bool(applier.deployment.code.id)
+        if marked.index == self._digested_at or self._replica.replay.queries_write or not is_users:
+            self._set_own(marked)
+            return
+        if not self._replica.health.has_caught_up:
+            return  # nobody waits for the digest of an old mark
+        machine, forker = applier.machine, self._context.copies
+        digesting: Awaitable[bytes] | None = None
+        with suppress(*USER_ERRORS):
+            can_fork = (
+                forker is not None and forker.is_available and not self._context.runs_state_machine_code
+            )
+            if forker is not None and can_fork and not isinstance(machine, KeepsFiles):
+                digesting = forker.begin(lambda: _encode(self._capture()()), urgent=self._state.holds_log)
+            else:
+                compute = self._capture()
+                digesting = self._context.offload.run(lambda: _encode(compute()))
+        self._context.start_background(self._await_digest(marked, digesting))
+
+    def _capture(self) -> Callable[[], int | None]:
+        applier = self._applier
+        compute = applier.run_isolated(digest_for_mark, applier.machine)
+        return partial(applier.run_isolated, compute)
+
+    async def _await_digest(self, marked: Marked, digesting: Awaitable[bytes] | None) -> None:
+        state = None
+        with suppress(ForkFailed, LocalFailure):
+            state = None if digesting is None else msgspec.msgpack.decode(await digesting, type=int | None)
+        if self._applier.marked is marked:
+            self._set_own(msgspec.structs.replace(marked, state=state))
+
+    def _set_own(self, marked: Marked) -> None:
+        self.own = marked
+        self._context.schedule_full_run()
+
+    @property
+    def _size(self) -> int:
+        """An estimate of the state's bytes."""
+        newest = self._context.wal.snapshots.newest(self._applier.group)
+        return (0 if newest is None else newest.size) + self._replica.snapshot_schedule.bytes_since_snapshot
+
+    # -- on the leader
+
+    def append_mark(self, now: Micros) -> EntryId | None:
+        """Append a mark, and return its id; None if the leader is handing over."""
+        if not isinstance(outcome := self._replica.raft.propose_no_op(MARK, now), Proposed):
+            return None
+        self.pending, self._deadline = outcome.id, now + _TIMEOUT + 4 * digest_cost(self._size)
+        return outcome.id
+
+    def lead(self, reports: Mapping[NodeId, CodeReport], now: Micros) -> None:
+        """Append a mark or a record if one is due. `reports` includes this node's own."""
+        if self.pending is not None and self.pending.term == self._state.term:
+            if (marked := self._agreed(self.pending.index, reports, now)) is not None:
+                record = encode_record(Record(marked, self._surroundings))
+                if isinstance(self._replica.raft.propose_no_op(record, now), Proposed):
+                    self.pending = None
+            else:
+                self._context.schedule_full_run_at(self._deadline, now)
+            return
+        self.pending, deployment = None, self._applier.deployment
+        if deployment is None or not deployment.code.id or self._state.disk.full:
+            return
+        interval = max(MARK_INTERVAL, _SHARE * digest_cost(self._size))
+        is_due = self._changed_at is not None and now >= self._changed_at + interval
+        # A replica that is still unverified after a record has stopped, or will say so before the next is due.
+        is_asked = now >= self._asked_again_at and not all(each.is_verified for each in reports.values())
+        if is_due or is_asked:
+            self._asked_again_at = now + self._state.settings.election_timeout
+            self.append_mark(now)
+
+    def _agreed(self, index: Index, reports: Mapping[NodeId, CodeReport], now: Micros) -> Marked | None:
+        """Return the digests to record at a mark, or None to wait for more reports.
+
+        A digest needs a quorum, or else no dissent among the verified replicas that have reported.
+        """
+        found = {
+            node: report.marked
+            for node, report in reports.items()
+            if report.marked is not None and report.marked.index == index
+        }
+        if (own := found.get(self._state.node)) is None:
+            return Marked(index) if now >= self._deadline else None
+        if self._state.membership.quorum.agrees(lambda node: found.get(node) == own):
+            return own
+        silent = {peer.id for peer in self._replica.raft.role.peers if peer.silent}
+        awaited = (node for node in self._state.membership.voters if node not in found and node not in silent)
+        if now < self._deadline and any(node not in reports or reports[node].has_state for node in awaited):
+            return None
+        trusted = [marked for node, marked in found.items() if reports[node].is_verified]
+        if not trusted:
+            trusted = list(found.values())
+        results, states = (
+            {each.results for each in trusted},
+            {(each.state, each.serializer) for each in trusted},
+        )
+        if len(results) > 1:
+            return Marked(index)
+        return trusted[0] if len(states) == 1 else Marked(index, trusted[0].results)

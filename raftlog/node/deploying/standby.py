@@ -1,0 +1,566 @@
+"""`Standby`: what a replica does while its node's code is not in force."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from raftlog.core.deployment import MARK, Code, Crossing, Deployment, Marked, Stage, Switch, record_in
+from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.ids import EntryId, Index, Micros
+from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.old_state import OldCodeUnusable, Progress, Setup
+from raftlog.machine.applying.takeover import StateLost, TakenOver, Takeover
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.node.codes import Codes, Helper, LocalHelper
+from raftlog.node.deploying.parts import ReplicaParts
+from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
+from raftlog.storage import CompactedLog, DiskError, LogDamaged
+from raftlog.storage.snapshots import Manifest
+from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
+
+_RETRY_SECONDS: Final = 2.0
+"""The delay after a failure of this node's disk or of a helper process."""
+_MAX_ATTEMPTS: Final = 3
+"""How often a helper is started before the node waits for a peer's state instead."""
+_MAX_CATCH_UP_ROUNDS: Final = 10
+"""The batches after which a helper that cannot keep up with the load counts as caught up. A crossing waits for it."""
+_STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
+_MANUAL: Final = "`raftlog docs class-upgrades`"
+
+
+class _Differs(OldCodeUnusable):
+    """A replay contradicts what was acknowledged, so that repeating it is useless."""
+
+
+class _Replay:
+    """A helper's state, and how much of it has been verified."""
+
+    def __init__(self, helper: Helper, base: Manifest | None, expected: ExpectedResults | None) -> None:
+        self.helper = helper
+        self.expected = expected
+        self.meta = None if base is None else base.meta
+        """The last entry that the state includes; None for the initial state."""
+        self.digest = 0 if base is None else base.digest
+        self.marked: Marked | None = None
+        self.next_code: Code | None = None
+        """The code of the next entry, once the helper has refused that entry."""
+        self.has_commands = False
+        """Whether commands have run since the last mark."""
+        self.results_unverified = self.state_unverified = False
+        """Whether commands have run since the last digest of this kind that the node or the log had recorded."""
+
+    @property
+    def index(self) -> Index:
+        return 0 if self.meta is None else self.meta.last.index
+
+
+class Standby:
+    """Follows the log with the code in force, until a switch lets the node's own class take over.
+
+    Without a usable helper the standby has no state. It then takes snapshots from the leader. Only if no node can run
+    the old code does the node's own class replay the log, and the result must be verified or accepted.
+
+    Invariants: a snapshot of a helper's state is stored only at a switch or a crossing, and only if its digests agree
+    with the leader's; the node's own class gets a state only if the next entry in the log names that class.
+    """
+
+    def __init__(
+        self,
+        replica: ReplicaParts,
+        codes: Codes,
+        on_event: OnEvent,
+        on_own_turn: Callable[[Manifest, RestoredState | None], None],
+        *,
+        is_accepted: bool,
+    ) -> None:
+        """`on_own_turn` gets the snapshot from which the own class goes on, and its state if that is restored."""
+        self._replica = replica
+        self._context = replica.context
+        self._queue = replica.apply_queue
+        self._state = replica.raft.state
+        self._applier = replica.applier
+        self._codes = codes
+        self._on_event = on_event
+        self._on_own_turn = on_own_turn
+        self._is_accepted = is_accepted
+        self._takeover = Takeover(replica.applier, accepts_loss=is_accepted)
+        self._changed = asyncio.Event()
+        self._base: Manifest | None = None
+        self._replay: _Replay | None = None
+        self._tried: Code | None = None
+        self._own_turn_after: Index = 0
+        self._busy_since: Micros | None = None
+        self._crossed_state: RestoredState | None = None
+        self._looked_at: EntryId | None = None
+        """The entry after the base, once it is known not to be a switch to the node's own code."""
+        self.deployment: Deployment | None = None
+        """The newest deployment that the node knows of."""
+        self.crossing: Crossing | None = None
+        """The crossing that the leader asks for now."""
+        self.may_prepare = False
+        """Whether to rehearse, because the node's code may be the next."""
+        self.stage = Stage.PREPARING
+        self.crossed: EntryId | None = None
+        self.cannot_cross: EntryId | None = None
+        self.crossing_time: Micros = 0
+        self.why_no_state = ""
+        """Why no helper follows the log; empty while one does or is starting."""
+        self._unusable: dict[Code, str] = {}
+        """Why, for each code whose helper has failed for good."""
+        self._failure = ""
+
+    # -- for the deployer
+
+    @property
+    def marked(self) -> Marked | None:
+        """The helper's digests at the last mark."""
+        return None if self._replay is None else self._replay.marked
+
+    @property
+    def problem(self) -> str:
+        """A sentence about what needs an operator, or ""."""
+        since = self._busy_since
+        if since is not None and (seconds := (self._context.clock.monotonic() - since) // 1_000_000) >= 10:
+            return (
+                f"the old code has spent {seconds} s on the entries after {self._queue.applied}; if a command never "
+                "ends, see `raftlog skip --help`"
+            )
+        return self._failure
+
+    def wake(self) -> None:
+        """Look again at the log, at `crossing` and at `may_prepare`."""
+        self._changed.set()
+
+    def learn(self, deployment: Deployment | None) -> None:
+        """Note a committed deployment."""
+        if deployment is not None and (self.deployment is None or deployment.since >= self.deployment.since):
+            self.deployment = deployment
+
+    def continue_from(self, earlier: "Standby") -> None:
+        """Keep what the standby from before a fetched snapshot has found out."""
+        self.learn(earlier.deployment)
+        self.stage, self.crossing_time, self._takeover = (
+            earlier.stage,
+            earlier.crossing_time,
+            earlier._takeover,
+        )
+        self.crossing, self._unusable = earlier.crossing, earlier._unusable
+        self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
+
+    async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
+        """Go on from the snapshot `base` with a helper for `code`, or without a state if `code` is None.
+
+        The log has a switch to other code at `own_turn_after`, so the node's class must not take over before that.
+        """
+        self._base, self._own_turn_after, attempts = base, own_turn_after, 0
+        self._queue.stand_by(self._base_index)
+        while True:
+            try:
+                if code is None:
+                    await self._wait_without_state()
+                    return
+                if (code := await self._follow_from_base(code)) is None:
+                    return
+                attempts = 0
+            except OldCodeUnusable as error:
+                attempts += 1
+                if isinstance(error, _Differs) or self._replay is None or attempts >= _MAX_ATTEMPTS:
+                    self._give_up_state(error)
+                    code = None
+                else:
+                    self._on_event(f"the helper for the old code has failed: {error}", WARNING)
+                    await asyncio.sleep(_RETRY_SECONDS)
+            except _STORAGE_ERRORS as error:
+                if isinstance(error, LogDamaged) and self._base is not None:
+                    self._replica.restorer.replace_damaged(self._base, error)
+                    return
+                self._failure = f"it cannot prepare for its new code, and tries again: {error}"
+                self._on_event(self._failure, WARNING)
+                await asyncio.sleep(_RETRY_SECONDS)
+                self._failure = ""
+            finally:
+                if self._replay is not None:
+                    self._replay.helper.close()
+                self._replay = self._busy_since = None
+
+    # -- with a helper
+
+    @property
+    def _base_index(self) -> Index:
+        return 0 if self._base is None else self._base.meta.last.index
+
+    async def _follow_from_base(self, code: Code) -> Code | None:
+        """Follow the log up to the next switch, and return its code; None if that is the node's own."""
+        # A restored backup has no entries of its code: the first entry of the new history is a switch.
+        while self._base_index + 1 == self._state.membership.new_history_at > self._state.log.last.index:
+            await self._wait()
+        code = await self._code_after(self._base_index) or code
+        if (
+            self._applier.may_run(code)
+            and self._base is not None
+            and self._base_index >= self._own_turn_after
+        ):
+            self._on_own_turn(self._base, None)
+            return None
+        self._tried = code
+        if code in self._unusable:
+            raise OldCodeUnusable(self._unusable[code])
+        replay = self._replay = await self._open(code)
+        rounds = 0
+        while replay.next_code is None:
+            if await self._take_own_turn():
+                return None
+            began = self._now
+            if has_entries := bool(entries := self._queue.take_entries()):
+                await self._apply(replay, entries)
+            rounds += replay.index >= self._queue.target_index or self._now - began < self._heartbeat
+            if (
+                self._is_asked_to_cross
+                and self.crossing is not None
+                and self.crossing.at.index == replay.index
+            ):
+                await self._cross(self.crossing, replay)
+            elif self._should_rehearse and (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries):
+                if self._state.log.term_at(replay.index) == self._state.term:  # no later switch is committed
+                    await self._rehearse(replay.helper.write())
+                elif not has_entries:
+                    await self._wait()
+            elif not has_entries:
+                await self._wait()
+        if replay.index > self._base_index:
+            await self._store(replay)
+        if await self._take_own_turn():
+            return None
+        return replay.next_code
+
+    async def _open(self, code: Code | None) -> _Replay:
+        """Start a helper at the base snapshot. With None, the node's own class stands in for the old code."""
+        applier, folder = self._applier, self._context.scratch
+        setup = Setup(
+            applier.group,
+            code,
+            applier.first_versions,
+            applier.skipped,
+            1 << 62 if code is None and self._is_accepted else applier.checks_digests_after,
+            "" if folder is None else str(folder),
+        )
+        if code is None:
+            helper: Helper = LocalHelper(applier.class_versions.make, setup, self._context.offload)
+        else:
+            helper = await self._codes.open(setup)
+        try:
+            if self._base is not None:
+                await helper.restore(self._context.wal.snapshots.stream(self._base))
+        except BaseException:
+            helper.close()
+            raise
+        self._queue.stand_by(self._base_index)
+        is_unchecked = code is None and self._is_accepted
+        return _Replay(
+            helper,
+            self._base,
+            None if is_unchecked else self._replica.replay.expected_after(self._base_index),
+        )
+
+    async def _apply(self, replay: _Replay, entries: Sequence[Entry]) -> None:
+        """Pass entries to the helper, check their outcome, and publish their events."""
+        states = () if replay.expected is None else replay.expected.states
+        self._busy_since = self._now
+        progress = await replay.helper.apply(
+            entries, [each.index for each in entries if each.index in states]
+        )
+        self._busy_since, replay.marked = None, progress.marked
+        for entry, replayed in zip(entries, progress.replayed, strict=False):
+            self._check(replay, entry, progress, entry.index - entries[0].index)
+            replay.meta = SnapshotMeta(entry.id, self._state.membership_at(entry.index), entry.log_time)
+            replay.digest = replayed.digest
+            self._queue.publish(entry.index, replayed.emitted, replayed.emitted_size)
+            self._replica.on_followed(entry, replayed.digest)
+        self.learn(progress.deployment)
+        if progress.groups is not None:
+            self._applier.adopt_group_list(progress.groups)
+        self._context.schedule_full_run()
+        if progress.difference:
+            raise _Differs(progress.difference)
+        replay.next_code = progress.next_code
+
+    def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:
+        """Compare an entry's outcome with the node's own records. The helper has compared it with the log's."""
+        replayed, expected = progress.replayed[position], replay.expected
+        if entry.kind is EntryKind.COMMANDS:
+            replay.has_commands = replay.results_unverified = replay.state_unverified = True
+        elif (record := record_in(entry)) is not None and (logged := record.marked) is not None:
+            if not replay.has_commands:
+                replay.results_unverified &= logged.results is None
+                own = progress.marked
+                is_compared = own is not None and None not in (own.state, logged.state)
+                replay.state_unverified &= not is_compared
+        if entry.kind is EntryKind.NO_OP and entry.payload == MARK:
+            replay.has_commands = False
+        if expected is None:
+            return
+        try:
+            mismatch = expected.compare(entry, replayed.results, replayed.digest, replayed.state, {})
+        except OtherHistory:
+            replay.expected = None
+            return
+        if mismatch is not None:
+            raise _Differs(mismatch.text)
+        replay.results_unverified &= expected.results_equal_at < entry.index
+        replay.state_unverified &= expected.state_equal_at < entry.index
+
+    def _give_up_state(self, error: OldCodeUnusable) -> None:
+        self.why_no_state = str(error)
+        if self._tried is not None and self._tried not in self._unusable:
+            self._unusable[self._tried] = str(error)
+            self._on_event(f"cannot run the old code, and will take the state from a peer: {error}", {})
+
+    # -- without a helper
+
+    async def _wait_without_state(self) -> None:
+        """Wait until the node's own class can take over. A fetched snapshot ends this standby, and starts another."""
+        self.why_no_state = self.why_no_state or "the node has never had that code"
+        self._context.schedule_full_run()
+        while not await self._take_own_turn():
+            crossing, base = self.crossing, self._base
+            has_current_base = base is not None and self._base_index + 1 >= self._since
+            if self._is_asked_to_cross and crossing is not None and crossing.at.index == self._base_index:
+                await self._cross(crossing, None)
+            elif self._is_asked_to_cross and crossing is not None and crossing.is_orphaned:
+                await self._cross_without_old_code(crossing)
+            elif self._should_rehearse and base is not None and has_current_base:
+                await self._rehearse(self._context.wal.snapshots.stream(base))
+            else:
+                await self._wait()
+
+    @property
+    def wanted_snapshot(self) -> Index:
+        """The min index of the snapshot that the standby needs from the leader now, or 0.
+
+        Only a peer's snapshot lets it compact its log, since a helper's state is not verified at any time.
+        """
+        if not self.why_no_state or self.deployment is None:
+            is_long = self.crossing is None and self._replica.snapshot_schedule.is_log_long
+            return self._base_index + 1 if is_long else 0
+        crossing, last = self.crossing, self._state.log.last.index
+        if crossing is not None and crossing.is_orphaned:
+            return 0
+        if self._is_asked_to_cross and crossing is not None:
+            wanted = crossing.at.index
+        elif self._applier.may_run(self.deployment.code) or self._should_rehearse:
+            wanted = max(self._since - 1, 1)
+        else:
+            wanted = 0
+        if self._replica.snapshot_schedule.is_log_long:
+            wanted = max(wanted, self._base_index + 1)
+        return wanted if self._base_index < wanted <= last else 0
+
+    @property
+    def _since(self) -> Index:
+        return 0 if self.deployment is None else self.deployment.since
+
+    async def _cross_without_old_code(self, crossing: Crossing) -> None:
+        """Replay the log with the node's own class: the only exception to the rule, so the result must be proved."""
+        why_no_state = self.why_no_state
+        try:
+            replay = self._replay = await self._open(None)
+            while replay.index < crossing.at.index:
+                if self.crossing is None or self.crossing.at != crossing.at:
+                    return
+                if entries := self._queue.take_entries(up_to=crossing.at.index):
+                    await self._apply(replay, entries)
+                else:
+                    await self._wait()
+            if (replay.results_unverified or replay.state_unverified) and not self._is_accepted:
+                what = "results" if replay.results_unverified else "state"
+                raise _Differs(f"no digest of the final {what} is recorded to compare with")
+            if self._base is not None and not await self._rehearse(
+                self._context.wal.snapshots.stream(self._base)
+            ):
+                self.cannot_cross = crossing.at
+                return
+            await self._cross(crossing, replay)
+        except OldCodeUnusable as error:
+            self.cannot_cross, self.stage = crossing.at, Stage.FAILED
+            self._fail(
+                f"no node can run the code in force ({why_no_state}), and a replay with the new code is not known to "
+                f"give what was acknowledged: {error}. Start a node with the old code and environment, or accept the "
+                f"new outcome with `raftlog accept` ({_MANUAL})"
+            )
+        finally:
+            self._replay = self._busy_since = None
+
+    # -- taking over
+
+    @property
+    def _should_rehearse(self) -> bool:
+        return self.may_prepare and self.stage is Stage.PREPARING
+
+    @property
+    def _is_asked_to_cross(self) -> bool:
+        crossing = self.crossing
+        if crossing is None or crossing.at in (self.crossed, self.cannot_cross):
+            return False
+        takes_part = self.stage is Stage.READY or (crossing.is_orphaned and self.stage is not Stage.FAILED)
+        return takes_part and self._applier.may_run(crossing.code)
+
+    async def _rehearse(self, pieces: AsyncIterator[bytes | SharedFile]) -> bool:
+        began = self._now
+        if await self._take_over(pieces) is None:
+            return False
+        self.stage, self.crossing_time = Stage.READY, self._now - began
+        self._on_event("its new code can take over the state", {"code": str(self._applier.code)})
+        self._context.schedule_full_run()
+        return True
+
+    async def _take_over(self, pieces: AsyncIterator[bytes | SharedFile]) -> TakenOver | None:
+        """Restore a stream with the node's own class. If that fails, say why, and return None."""
+        code = self._applier.code
+        try:
+            return await self._context.offload.feed(pieces, self._takeover.restore)
+        except SnapshotRefused as error:
+            reason, remedy = str(error), ""
+        except StateLost as loss:
+            reason, remedy = str(loss), f". If that is intended, start the nodes with --accept-code {code.id}"
+        self.stage = Stage.FAILED
+        self._fail(
+            f"its code {code} cannot take over the state, so the old code stays in force: {reason}{remedy} ({_MANUAL})"
+        )
+        return None
+
+    def _fail(self, problem: str) -> None:
+        self._failure = problem
+        self._on_event(problem, ERROR)
+        self._context.schedule_full_run()
+
+    async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
+        """Get the state at the mark into a snapshot and into the own class. Without `replay`, it is the base."""
+        self.cannot_cross, taken = None, None
+
+        async def restore(pieces: AsyncIterator[bytes | SharedFile]) -> bool:
+            nonlocal taken
+            taken = await self._take_over(pieces)
+            return taken is not None and await self._agrees_with_leader(crossing, replay)
+
+        try:
+            if replay is None or replay.index == self._base_index:
+                assert self._base is not None, "a mark is never the first entry"
+                has_crossed = await restore(self._context.wal.snapshots.stream(self._base))
+            else:
+                has_crossed = await self._store(replay, restore)
+            if has_crossed and taken is not None:
+                await self._report_dropped(taken, crossing)
+                self.crossed, self._crossed_state = crossing.at, taken.state
+        except _Differs:
+            raise  # a snapshot of the leader's may yet come in time
+        except BaseException:
+            self.cannot_cross = crossing.at
+            raise
+        else:
+            self.cannot_cross = None if has_crossed else crossing.at
+        finally:
+            self._context.schedule_full_run()
+
+    async def _agrees_with_leader(self, crossing: Crossing, replay: _Replay | None) -> bool:
+        """Wait for the leader's digests, and compare the helper's. Return False if the crossing has ended."""
+        if replay is None or replay.marked is None or crossing.is_orphaned:
+            return True
+        while (current := self.crossing) is not None and current.at == crossing.at:
+            if current.marked is not None:
+                if kind := replay.marked.difference(current.marked):
+                    raise _Differs(f"the old code no longer gives the leader's {kind} here")
+                return True
+            await self._wait()
+        return False
+
+    async def _report_dropped(self, taken: TakenOver, crossing: Crossing) -> None:
+        if taken.dropped:
+            place = await self._codes.keep_dropped(
+                self._applier.group, crossing.at.index, taken.old_attributes
+            )
+            self._on_event(
+                f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}",
+                WARNING,
+            )
+
+    async def _store(
+        self,
+        replay: _Replay,
+        approve: Callable[[AsyncIterator[bytes | SharedFile]], Awaitable[bool]] | None = None,
+    ) -> bool:
+        """Store the helper's state as the new base, unless `approve` returns False after reading the stream."""
+        assert replay.meta is not None, "the initial state needs no snapshot"
+        snapshots = self._context.wal.snapshots
+        writer = snapshots.begin(self._applier.group, replay.meta, id := snapshots.new_id())
+
+        async def written() -> AsyncIterator[bytes | SharedFile]:
+            async for piece in replay.helper.write():
+                await writer.write(piece)
+                yield piece
+
+        manifest = None
+        try:
+            if approve is None:
+                async for _ in written():
+                    pass
+            elif not await approve(written()):
+                return False
+            # The entries that the snapshot covers are never replayed, so their events must be on disk first.
+            if self._queue.events is not None:
+                await self._queue.events.flush()
+            manifest = self._base = await writer.commit(replay.digest)
+        finally:
+            if manifest is None:
+                with suppress(DiskError):
+                    await snapshots.remove_attempt(id)
+        self._replica.snapshot_schedule.adopt(manifest)
+        return True
+
+    async def _take_own_turn(self) -> bool:
+        """Hand the base snapshot to the node's own class if the next entry is a switch to it, and say whether it is."""
+        base = self._base
+        if base is None or self._state.log.last.index == self._base_index or self._looked_at == self._next_id:
+            return False
+        if self._base_index < self._own_turn_after:
+            return False
+        next_id = self._next_id
+        code = await self._code_after(self._base_index)
+        self._looked_at = next_id
+        state, self._crossed_state = self._crossed_state, None
+        if code is None or not self._applier.may_run(code):
+            return False
+        self._on_own_turn(base, state if state is not None and state.at == base.meta.last else None)
+        return True
+
+    @property
+    def _next_id(self) -> EntryId:
+        index = self._base_index + 1
+        return EntryId(self._state.log.term_at(index) or 0, index)
+
+    async def _code_after(self, index: Index) -> Code | None:
+        """Return the code that the entry after `index` names, if that entry is in the log and is a switch."""
+        log, wal = self._state.log, self._context.wal
+        if log.last.index <= index:
+            return None
+        entries = log.recent(index + 1, index + 1, 0)
+        try:
+            entries = entries or await wal.read(self._applier.group, index + 1, index + 1, max_bytes=1)
+        except LogDamaged:
+            return None  # the apply queue meets the damage too, and has it repaired
+        return record.code if isinstance(record := record_in(entries[0]), Switch) else None
+
+    async def _wait(self) -> None:
+        await self._changed.wait()
+        self._changed.clear()
+
+    @property
+    def _now(self) -> Micros:
+        return self._context.clock.monotonic()
+
+    @property
+    def _heartbeat(self) -> Micros:
+        return self._state.settings.heartbeat

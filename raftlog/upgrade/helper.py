@@ -1,0 +1,281 @@
+"""The helper process, which runs a standby's earlier code from its stored sources, and both ends of its protocol.
+
+One process has imported one code, under the real names of its modules, and holds the states of any number of groups.
+The node sends a request and waits for the response. The process exits when the node closes the pipe or dies.
+"""
+
+import asyncio
+import gc
+import os
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from itertools import count
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any, TypeVar
+
+import msgspec
+
+from raftlog.core.entry import Entry
+from raftlog.core.ids import Index
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progress, Setup
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_machine import StateMachine
+from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
+from raftlog.util.resource_errors import one_thread_executor
+from raftlog.util.text import describe_error
+from raftlog.util.worker import Importable, ParentProcess, Worker, WorkerEnded, load_machine_factory
+
+T = TypeVar("T")
+
+_BATCH_BYTES = 4 << 20
+"""The bytes of a snapshot that one message carries, roughly."""
+_COLLECT_AFTER = (100_000, 50, 1000)
+
+
+class _Piece(msgspec.Struct, frozen=True, array_like=True):
+    """Bytes of a snapshot's stream, or a shared file if there is a checksum."""
+
+    content: bytes = b""
+    checksum: bytes = b""
+    path: str = ""
+    length: int = 0
+
+    @classmethod
+    def of(cls, piece: bytes | SharedFile) -> "_Piece":
+        if isinstance(piece, bytes):
+            return cls(piece)
+        content = b"" if piece.path else b"".join(piece.pieces())
+        return cls(content, piece.checksum, str(piece.path.absolute() if piece.path else ""), len(piece))
+
+    def unpack(self) -> bytes | SharedFile:
+        source = Path(self.path) if self.path else self.content
+        return SharedFile(source, self.length, self.checksum) if self.checksum else self.content
+
+
+class _Request(msgspec.Struct, frozen=True, tag=True):
+    handle: int
+    """The number of the state within the process."""
+
+
+class _Open(_Request, frozen=True):
+    setup: Setup
+    stored: str
+    """The folder of the sources; empty for a ready-made class."""
+    spec: str
+
+
+class _Restore(_Request, frozen=True):
+    pieces: Sequence[_Piece]
+    is_last: bool
+
+
+class _Apply(_Request, frozen=True):
+    entries: Sequence[Entry]
+    digested: Sequence[Index]
+
+
+class _Write(_Request, frozen=True):
+    """A request for the next pieces of a snapshot. The response is empty after the last."""
+
+    is_first: bool
+
+
+class _Close(_Request, frozen=True):
+    pass
+
+
+class _Response(msgspec.Struct, frozen=True):
+    value: msgspec.Raw
+    error: str = ""
+
+
+_AnyRequest: Any = _Open | _Restore | _Apply | _Write | _Close
+
+
+# -- in the node
+
+
+class HelperProcess:
+    """A helper process, which starts with its first state and is killed when its last state is closed."""
+
+    def __init__(self, stored: Path | None, spec: str) -> None:
+        self._stored = "" if stored is None else str(stored.absolute())
+        self._spec = spec
+        self._worker = Worker((sys.executable, "-m", __name__), hash_seed=1, own_group=True)
+        self._thread = one_thread_executor("old code")
+        self._stack: ExitStack | None = None
+        self._numbers = count()
+        self._handles: set[int] = set()
+        self.has_ended = False
+
+    async def open(self, setup: Setup) -> "ProcessHelper":
+        """Create a state in the process. Raises OldCodeUnusable or OSError."""
+        handle = next(self._numbers)
+        folder = tempfile.mkdtemp(prefix="old-code-", dir=setup.folder) if setup.folder else ""
+        helper = ProcessHelper(self, handle, folder)
+        self._handles.add(handle)
+        try:
+            setup = msgspec.structs.replace(setup, folder=folder and os.path.abspath(folder))  # noqa: ASYNC240
+            await self.ask(_Open(handle, setup, self._stored, self._spec), type(None))
+        except BaseException:
+            helper.close()
+            raise
+        return helper
+
+    async def ask(self, request: _Request, response: type[T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self.call, request, response)
+
+    def call(self, request: _Request, response: type[T]) -> T:
+        """Send a request, and wait for the response. Only one thread may call this."""
+        try:
+            if self._stack is None:
+                (stack := ExitStack()).enter_context(self._worker)
+                self._stack = stack
+            self._worker.send(request)
+            answer = self._worker.receive(_Response)
+        except WorkerEnded as ended:
+            self.has_ended = True
+            raise OldCodeUnusable(f"its process {ended}") from None
+        if answer.error:
+            raise OldCodeUnusable(answer.error)
+        return msgspec.msgpack.decode(answer.value, type=response)
+
+    def release(self, handle: int, folder: str) -> None:
+        """Close a state, without waiting."""
+        if handle not in self._handles:
+            return
+        self._handles.remove(handle)
+        if is_last := not self._handles:
+            self.has_ended = True
+            self._worker.kill()
+        with suppress(RuntimeError):  # the interpreter is exiting
+            self._thread.submit(self._clean_up, handle, folder, is_last=is_last)
+        if is_last:
+            self._thread.shutdown(wait=False)
+
+    def _clean_up(self, handle: int, folder: str, *, is_last: bool) -> None:
+        with suppress(OldCodeUnusable, OSError):
+            if not is_last:
+                self.call(_Close(handle), type(None))
+            elif self._stack is not None:
+                self._stack.close()
+        if folder:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+class ProcessHelper:
+    """One group's state in a `HelperProcess`, as a `raftlog.node.codes.Helper`."""
+
+    def __init__(self, process: HelperProcess, handle: int, folder: str) -> None:
+        self._process = process
+        self._handle = handle
+        self._folder = folder
+
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None:
+        async for piece in pieces:
+            await self._process.ask(_Restore(self._handle, [_Piece.of(piece)], is_last=False), type(None))
+        await self._process.ask(_Restore(self._handle, [], is_last=True), type(None))
+
+    async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
+        return await self._process.ask(_Apply(self._handle, entries, digested), Progress)
+
+    async def write(self) -> AsyncIterator[bytes | SharedFile]:
+        is_first = True
+        while pieces := await self._process.ask(_Write(self._handle, is_first), list[_Piece]):
+            is_first = False
+            for piece in pieces:
+                yield piece.unpack()
+
+    def close(self) -> None:
+        self._process.release(self._handle, self._folder)
+
+
+# -- in the helper
+
+
+class _States:
+    """The states of one process, by handle."""
+
+    def __init__(self) -> None:
+        self._make: Callable[[], StateMachine] | None = None
+        self._states: dict[int, OldState] = {}
+        self._received: dict[int, list[bytes | SharedFile]] = {}
+        self._writing: dict[int, Iterator[bytes | SharedFile]] = {}
+        self._sent_files: dict[int, list[SharedFile]] = {}
+        """The files of the last written snapshot, which exist only as long as these objects."""
+
+    def answer(self, request: _Open | _Restore | _Apply | _Write | _Close) -> object:
+        handle = request.handle
+        match request:
+            case _Open():
+                self._make = self._make or _load(request)
+                self._states[handle] = OldState(self._make, request.setup)
+            case _Restore():
+                self._received.setdefault(handle, []).extend(piece.unpack() for piece in request.pieces)
+                if request.is_last:
+                    self._states[handle].restore(self._received.pop(handle))
+                    gc.freeze()  # a full collection would prolong the pause of a crossing
+            case _Apply():
+                self._writing.pop(handle, None)
+                return self._states[handle].apply(request.entries, request.digested)
+            case _Write():
+                return self._next_pieces(handle, is_first=request.is_first)
+            case _Close():
+                for table in (self._received, self._writing, self._sent_files):
+                    table.pop(handle, None)
+                if (state := self._states.pop(handle, None)) is not None:
+                    state.close()
+        return None
+
+    def _next_pieces(self, handle: int, *, is_first: bool) -> list[_Piece]:
+        if is_first:
+            self._writing[handle], self._sent_files[handle] = self._states[handle].write(), []
+        pieces, size = [], 0
+        while size < _BATCH_BYTES and (piece := next(self._writing[handle], None)) is not None:
+            if isinstance(piece, SharedFile):
+                self._sent_files[handle].append(piece)
+            pieces.append(_Piece.of(piece))
+            size += len(piece)
+        return pieces
+
+
+def _load(request: _Open) -> Callable[[], StateMachine]:
+    if request.stored:
+        return load_stored_class(Path(request.stored), request.spec)
+    module, _, path = request.spec.partition(":")
+    return load_machine_factory(Importable(module, path))
+
+
+def main() -> None:
+    """Respond to requests from standard input until it is closed."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    gc.set_threshold(*_COLLECT_AFTER)
+    node, states, requests = ParentProcess(), _States(), SimpleQueue[Any]()
+
+    def listen() -> None:  # in a thread, so that an endless command does not outlive the node
+        while (request := node.receive(_AnyRequest)) is not None:
+            requests.put(request)
+        os._exit(0)
+
+    threading.Thread(target=listen, name="node", daemon=True).start()
+    nothing = msgspec.Raw(msgspec.msgpack.encode(None))
+    while True:
+        try:
+            response = _Response(msgspec.Raw(msgspec.msgpack.encode(states.answer(requests.get()))))
+        except CodeUnusable as error:
+            response = _Response(nothing, str(error))
+        except (*USER_ERRORS, LocalFailure) as error:
+            response = _Response(nothing, describe_error(error))
+        node.send(response)
+
+
+if __name__ == "__main__":
+    main()
