@@ -77,6 +77,7 @@ RULES = {
     "F2": "a key's history has each acknowledged write once, and returns it for its version",
     "F3": "retention removes the oldest records, and only after their time",
     "F4": "compaction removes superseded records, and no others",
+    "F5": "an acknowledged result stays true, whatever code is deployed later",
     "M14": "a change of members ends with the members that were asked for",
     "O1": "a stop that the signals allow costs no group its majority of running, caught-up replicas",
     "O2": "nodes with --cluster never form a second cluster",
@@ -89,6 +90,7 @@ RULES = {
     "R14": "a node rejects no append that continues what is committed there",
     "R22": "a leader sends no entry again without a reason",
     "S20": "a stale response neither cancels nor repeats the offer of a snapshot",
+    "U3": "once a log names its code, each command runs under one code, on all nodes and in all replays",
     "W10": "a leader whose disk hangs steps down, if the others can go on without it",
     "W19": "a node believes that an older copy of its disk was put back only if one was",
 }

@@ -1,6 +1,7 @@
 """The classes of combined plans. One state machine has timers, a handler and a history, and is split and migrated."""
 
 import asyncio
+from typing import ClassVar
 
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.topics import Records
@@ -22,12 +23,27 @@ class CombinedJournals(Journals, KeyValue, emits=[ReceiptDue]):
 
     name = "Journals"
     version = KeyValue.version
+    fee: ClassVar[int] = 1
+    """What each value of a journal costs. Deployments change this."""
     receipts: dict[str, list[tuple[str, str]]]
+    fees: dict[str, list[int]]
 
     def __init__(self) -> None:
         KeyValue.__init__(self)
         Journals.__init__(self)
         self.receipts = {}
+        self.fees = {}
+
+    @command(shard_by="key")
+    def charge(self, key: str) -> tuple[int, int]:
+        """Add a fee to a key, and return its position and amount."""
+        fees = self.fees.setdefault(key, [])
+        fees.append(self.fee)
+        return len(fees) - 1, self.fee
+
+    @query(shard_by="key")
+    def read_fees(self, key: str) -> list[int]:
+        return self.fees.get(key, [])
 
     @command(shard_by="key")
     def add_receipt(self, key: str, value: str, delivery: str) -> None:
@@ -45,8 +61,10 @@ class CombinedJournals(Journals, KeyValue, emits=[ReceiptDue]):
         KeyValue.keep_keys(self, owns)
         Journals.keep_keys(self, owns)
         self.receipts = {key: receipts for key, receipts in self.receipts.items() if owns(key)}
+        self.fees = {key: fees for key, fees in self.fees.items() if owns(key)}
 
     def _append(self, context: Context, key: str, value: str) -> int:
+        self.fees.setdefault(key, []).append(self.fee)
         if key.startswith(HANDLED):
             context.emit(ReceiptDue(key, value), key=key)
         return super()._append(context, key, value)
@@ -58,6 +76,13 @@ async def send_receipt(due: ReceiptDue, delivery: Delivery) -> None:
     await asyncio.sleep(0.05)  # a fault in this pause repeats the event
 
 
+class DearerJournals(CombinedJournals):
+    """An edit that changes what commands and timers do, without a new version."""
+
+    name = "Journals"
+    fee = 2
+
+
 class MigratedJournals(CombinedJournals, predecessor=CombinedJournals):
     """The next version, which takes over the whole state."""
 
@@ -65,6 +90,17 @@ class MigratedJournals(CombinedJournals, predecessor=CombinedJournals):
     version = CombinedJournals.version + 1
 
     def migrate(self, old: CombinedJournals) -> None:
+        self.restore(old.write(old.capture()), old.version)
+
+
+class DearerMigratedJournals(CombinedJournals, predecessor=DearerJournals):
+    """The same edit of the next version."""
+
+    name = "Journals"
+    version = MigratedJournals.version
+    fee = 2
+
+    def migrate(self, old: DearerJournals) -> None:
         self.restore(old.write(old.capture()), old.version)
 
 

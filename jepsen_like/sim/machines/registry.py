@@ -3,7 +3,14 @@
 from collections.abc import Mapping, Sequence
 
 from jepsen_like.faults import MachineName
-from jepsen_like.sim.machines.combined import CombinedJournals, MigratedJournals, NewerRecords
+from jepsen_like.sim.machines.codes import declared_code
+from jepsen_like.sim.machines.combined import (
+    CombinedJournals,
+    DearerJournals,
+    DearerMigratedJournals,
+    MigratedJournals,
+    NewerRecords,
+)
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.kv_unversioned_edit import Mended
 from jepsen_like.sim.machines.kv_v1 import Store
@@ -11,6 +18,7 @@ from jepsen_like.sim.machines.kv_v2 import Migrated
 from jepsen_like.sim.machines.sql import Tables, WiderTables
 from jepsen_like.sim.machines.topics import Records
 from jepsen_like.sim.plan import Plan
+from raftlog.machine.applying.sources import declare_code
 from raftlog.machine.state_machine import StateMachine
 
 CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
@@ -24,10 +32,15 @@ RECORD_GROUP = "record-group"
 """The `spec` of the record groups of spread topics."""
 _COMBINED_CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
     **CLASSES,
-    "key-value": (Store, Migrated),
-    "topics": (Records, NewerRecords),
-    "journals": (CombinedJournals, MigratedJournals),
+    "key-value": (Store, Mended, Migrated, Migrated),
+    "topics": (Records, Records, NewerRecords, NewerRecords),
+    "journals": (CombinedJournals, DearerJournals, MigratedJournals, DearerMigratedJournals),
 }
+"""Version 1, an edit of it, version 2, and an edit of that. A host has one index for all its state machines."""
+
+for _classes in (*CLASSES.values(), *_COMBINED_CLASSES.values()):
+    for _kind in _classes:
+        declare_code(_kind, declared_code(_kind))  # for the readers of archives and directories
 
 
 def classes_for(plan: Plan) -> Mapping[MachineName, Sequence[type[StateMachine]]]:

@@ -11,11 +11,14 @@ from contextlib import contextmanager
 from functools import cached_property
 
 from jepsen_like.sim.invariants import Checker
+from jepsen_like.sim.machines.codes import declared_code
 from jepsen_like.sim.node.placement.replicas import PlacedReplicas
+from jepsen_like.sim.node.replay import Replay
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.entry import CommandId, Entry
+from raftlog.core.deployment import Code, Switch, record_in
+from raftlog.core.entry import CommandId, Entry, EntryKind
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.split import Split
 from raftlog.core.versions import Versions
@@ -69,6 +72,7 @@ class SimGroup:
         self.parent, parent.split = parent, split
         self.checker.log.inherit(parent.checker.log, seal)
         self.machines.used |= parent.machines.used
+        self.machines.edited = parent.machines.edited
 
     @property
     def membership(self) -> Membership:
@@ -84,11 +88,23 @@ class SimGroup:
         entries = (self.checker.log.entry(index) for index in range(1, len(self.checker.log) + 1))
         return tuple(entry for entry in entries if entry is not None)
 
+    def switches(self, up_to: Index | None = None) -> list[Switch]:
+        """Return the committed switches, including those that a child has inherited."""
+        records = map(record_in, self.log_with_ancestors()[:up_to])
+        return [record for record in records if isinstance(record, Switch)]
+
+    @property
+    def class_in_force(self) -> Callable[[], StateMachine]:
+        """The class that the last committed switch names, or else the latest class that some node has run."""
+        return self._class_of(self.switches()[-1:])
+
+    def _class_of(self, switches: Sequence[Switch]) -> Callable[[], StateMachine]:
+        return self.machines.class_for(switches[0].code) if switches else self.machines.latest
+
     def new_applier(self) -> Applier:
-        """Return a fresh applier of the latest class in use, for replaying `committed_log`."""
-        applier = Applier(
-            self.machines.latest, group=self.id, versions=self.first_versions, skipped=self.skipped
-        )
+        """Return a fresh applier for replaying `committed_log`."""
+        first = self._class_of(self.switches(self.checker.log.inherited)[-1:] or self.switches())
+        applier = Replay(first, self.machines.class_for, self.id, self.first_versions, self.skipped)
         if self.parent is not None:
             applier.restore(self.parent._first_states_of_children[self.id])
         return applier
@@ -139,6 +155,10 @@ class MachineClasses:
         }
         """The indexes of the classes that some node has run."""
         self._checker = checker
+        self._runs: dict[Index, tuple[str, Code, bool]] = {}
+        """The first node that has run each entry's commands, its code, and whether the log had named that."""
+        self.edited = False
+        """Whether results may differ, because different code of one version has run before the log named any."""
 
     def add(self, make: Callable[[], StateMachine]) -> int:
         """Append a class, and return its index."""
@@ -154,6 +174,36 @@ class MachineClasses:
     def class_at(self, index: int) -> type[StateMachine]:
         """Return the class that the factory at this index creates."""
         return self._generations[index].newest
+
+    def code_of(self, make: Callable[[], StateMachine]) -> Code:
+        """Return the declared identity of one of `classes`."""
+        index = self.classes.index(make)
+        kind = self.class_at(index)
+        namesakes = {
+            earlier
+            for earlier, versions in zip(self.classes[:index], self._generations, strict=False)
+            if versions.newest.__qualname__ == kind.__qualname__
+        }
+        return declared_code(kind, len(namesakes))
+
+    def class_for(self, code: Code) -> Callable[[], StateMachine]:
+        """Return the class with this code. Of the ready-made classes, which are all one code, return the latest."""
+        return next(make for make in (self.latest, *self.classes) if self.code_of(make).may_run(code))
+
+    def record_run(self, node: str, code: Code, entry: Entry, *, is_named: bool) -> None:
+        """Record that a node has applied an entry with a code.
+
+        Raises:
+            Violation: another node has run the entry's commands with other code, although the log names it (U3).
+        """
+        if entry.kind is not EntryKind.COMMANDS:
+            return
+        first, first_code, was_named = self._runs.setdefault(entry.index, (node, code, is_named))
+        if is_named and was_named and not code.may_run(first_code):
+            raise Violation("U3", f"{node} runs entry {entry.index} with {code}, {first} did with {first_code}")
+        if not is_named:
+            used = {self.class_at(index) for index in self.used}
+            self.edited |= len({kind.version for kind in used}) < len(used)
 
     @property
     def latest(self) -> Callable[[], StateMachine]:
@@ -179,8 +229,3 @@ class MachineClasses:
         ):
             return wanted
         return versions.index(self.active_version)
-
-    @property
-    def edited(self) -> bool:
-        """Whether nodes have run different code under one version, in which case their results may differ."""
-        return len({self._generations[code].version for code in self.used}) < len(self.used)

@@ -18,6 +18,7 @@ from jepsen_like.sim.node.archiving.record import ArchiveRecord
 from jepsen_like.sim.node.clients.callers import Caller, ClientWorkload, run_client_process, run_on_hosts
 from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.context import client_address
+from jepsen_like.sim.node.hosts.codes import DeclaredCodes
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.ports import new_scratch_folder
 from jepsen_like.sim.node.kafka_brokers import home_on, run_broker
@@ -217,7 +218,7 @@ async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
             (folder, offline), *others = [
                 (path, await read_offline_node(disk)) for path, disk in disks.items()
             ]
-            first, load = world.machines.latest, partial(_latest_class, world)
+            first, load = world.first.class_in_force, partial(_class_in_force, world)
             await salvage(
                 folder,
                 offline,
@@ -234,8 +235,8 @@ async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
     _run_in_real_time(work(), "salvage")
 
 
-def _latest_class(world: World, listed: ListedGroup) -> Callable[[], StateMachine]:
-    return world.groups[listed.id].machines.latest
+def _class_in_force(world: World, listed: ListedGroup) -> Callable[[], StateMachine]:
+    return world.groups[listed.id].class_in_force
 
 
 def _run_in_real_time(work: Coroutine[Any, Any, None], oracle: str) -> None:
@@ -259,11 +260,12 @@ def _run_in_real_time(work: Coroutine[Any, Any, None], oracle: str) -> None:
 def _create_server(world: World, network: SimNetwork, name: str, disk: SimDisk) -> SimServer:
     ports = SimPorts(network, name, disk)
     ports.segment_size, ports.scratch_folder = world.plan.segment, new_scratch_folder(world, name)
+    ports.declared_codes = DeclaredCodes(world)
     options = SimOptions(
         name=name,
         listen=Address.parse(client_address(name)),
-        machine=world.machines.class_at(max(world.machines.used)),
-        load_class=partial(_latest_class, world),
+        machine=world.machines.class_at(world.machines.classes.index(world.first.class_in_force)),
+        load_class=partial(_class_in_force, world),
         settings=world.plan.settings,
     )
     return SimServer(options, ports, clock=world.hosts[0].clock)

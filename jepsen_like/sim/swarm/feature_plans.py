@@ -57,8 +57,21 @@ def archive(plan: Plan, random: Random) -> Plan:
 def change_class(plan: Plan, random: Random) -> Plan:
     restarts = _rolling(random, plan.names)
     return with_faults(
-        plan, *(faults.ChangeClass(at=at, node=name, down=_outage(random), to=1) for at, name in restarts)
+        plan, *(faults.ChangeClass(at=at, node=name, down=_outage(random), to=2) for at, name in restarts)
     )
+
+
+def deploy(plan: Plan, random: Random) -> Plan:
+    """Deploy an edit that changes results, and in half of the plans go back. Some plans restart all nodes at once."""
+    unedited = 2 if plan.has_feature("classes") else 0
+    at, added = busy_time(random), list[AnyFault]()
+    for to in (unedited + 1, unedited)[: random.randint(1, 2)]:
+        gap = random.choice((0, 20_000, 300_000))
+        for name in random.sample(plan.names, len(plan.names)):
+            added.append(faults.ChangeClass(at=at, node=name, down=_outage(random), to=to))
+            at += gap
+        at += random.randrange(SECOND // 4, 3 * SECOND // 2)
+    return with_faults(plan, *added)
 
 
 def change_members(plan: Plan, random: Random) -> Plan:

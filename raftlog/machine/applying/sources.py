@@ -116,6 +116,11 @@ def code_of(machine: type) -> Code:
     return sources_of(machine).code
 
 
+def declare_code(machine: type, code: Code) -> None:
+    """Give a class an identity without sources. This is for the simulator's classes, which come with the release."""
+    sources_of(machine).code = code
+
+
 def serializer_of(machine: type) -> int:
     """Return a hash of the release if a ready-made base class serializes a part of the state, or else 0."""
     has_base = any(base.__module__.startswith("statemachines.") for base in machine.__mro__)

@@ -344,6 +344,9 @@ class EventStream:
             DiskError: the events could not be stored.
         """
         await self._opened.wait()
+        if self._has_state and self._end >= end:  # the replica has emitted them itself
+            await self.flush()
+            return
         async with self._writing:
             if self._has_state and self._end >= end:
                 return

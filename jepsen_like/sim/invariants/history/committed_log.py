@@ -159,7 +159,7 @@ class AppliedStates:
     @property
     def digests(self) -> Mapping[Index, int]:
         """The running digest at each index. Meaningful only if all nodes have always run the same code."""
-        return next(iter(self._digests.values()), {})
+        return max(self._digests.values(), key=len, default={})
 
     def applied(self, node: NodeId, index: Index, digest: int, origin: Origin) -> None:
         """Check a state machine's digest at `index` against the other replicas (I5)."""

@@ -10,6 +10,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from functools import cached_property
+from operator import itemgetter
 
 from jepsen_like import faults
 from jepsen_like.sim.node.archiving.record import ArchiveCopy, ArchiveRecord
@@ -359,8 +360,9 @@ class _Checker:
     @cached_property
     def _classes(self) -> list[type[StateMachine]]:
         """The state machine classes for the reader, which uses the last (newest) class of each name."""
-        groups = sorted(self._world.groups.values(), key=lambda group: max(group.machines.used))
-        return [_class_of(group) for group in groups]
+        machines = (group.machines for group in self._world.groups.values())
+        used = sorted(((index, each) for each in machines for index in each.used), key=itemgetter(0))
+        return [each.class_at(index) for index, each in used]
 
     def _is_comparable(self, group: SimGroup) -> bool:
         return not (group.machines.edited or self._world.diverged)
@@ -374,7 +376,7 @@ class _Checker:
 
 
 def _class_of(group: SimGroup) -> type[StateMachine]:
-    kind = group.machines.latest
+    kind = group.class_in_force
     assert isinstance(kind, type), "plans with an archive use the simulator's own classes"
     return kind
 

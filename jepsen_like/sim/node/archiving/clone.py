@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from jepsen_like.faults import Skipped
+from jepsen_like.sim.node.hosts.codes import DeclaredCodes
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.ports import new_scratch_folder
 from jepsen_like.sim.node.world import World
@@ -89,6 +90,7 @@ class Clone:
             world.plan.segment,
             new_scratch_folder(world, f"clone-{name}"),
         )
+        ports.declared_codes = DeclaredCodes(world)
         options = SimOptions(
             name=name,
             listen=Address.parse(address),

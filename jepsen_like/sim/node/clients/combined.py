@@ -65,7 +65,7 @@ class CombinedWorkload:
             part.check_run(world)
         for group in serving_groups(world):
             if group.membership.versions.command_version == MigratedJournals.version:
-                if not isinstance(final_state(group), MigratedJournals):
+                if final_state(group).version != MigratedJournals.version:
                     raise Violation("assertion", f"the migration of group {group.id} has failed")
                 world.trace.count("event/class-migrated")
         if any(split.finished_at for split in world.listed.splits):

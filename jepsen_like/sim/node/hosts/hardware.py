@@ -10,6 +10,7 @@ from jepsen_like.sim.node.context import NodeTierContext, client_address
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
 from jepsen_like.sim.node.hosts.slow_work import CommandLatency
+from raftlog.core.deployment import Code
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId, Micros, NodeId
 from raftlog.testing.clock import EPOCH, SimClock
@@ -60,6 +61,8 @@ class Hardware:
         """The skipped commands that were written to the host's directory."""
         self.class_index = 0
         """The index of the state machine class that the next process runs."""
+        self.stored_codes: set[Code] = set()
+        """The codes whose sources the host's disk has, because a node was started with them."""
         self.commands = CommandLatency(
             context.random_for(f"commands of {name}"), lambda: context.effects.count("slow-commands")
         )

@@ -164,7 +164,7 @@ class Host(Hardware):
     def erase(self) -> None:
         """Kill the process and replace the disk with an empty disk."""
         self.lost_reason, self.wiped = "its disk was wiped", True
-        self.moves, self.skipped = 0, {}
+        self.moves, self.skipped, self.stored_codes = 0, {}, set()
         self._end_process()
         self.drive.erase()
 
@@ -175,6 +175,7 @@ class Host(Hardware):
         self.id = NodeId(len(self.context.host_numbers) + 1)
         self.context.host_numbers[self.id] = self.number
         self.drive.install_empty_disk(self.id)
+        self.stored_codes = set()
         return removed
 
     def restore_disk(self, removed: RemovedDisk) -> None:

@@ -13,11 +13,13 @@ from jepsen_like.sim.invariants.rules.leases import counted_round
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity, ExpectedDisk
 from jepsen_like.sim.node.group import SimGroup
+from jepsen_like.sim.node.hosts.codes import report_run
 from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.deployment import CodeNotice, CodeReport
 from raftlog.core.digests import UNKNOWN_ORIGIN
+from raftlog.core.entry import Entry
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import MembershipAt
@@ -30,6 +32,7 @@ from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
+from raftlog.node.deploying.deployer import STANDBY_ORIGIN
 from raftlog.node.log_writer import DurabilityListener, LogWriter
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
@@ -135,6 +138,16 @@ class ObservedNode(Node):
         observer.silent = self._silent
         observer.start()
         self._on_open(group)
+        deployer = self._replicas[group].deployer
+        deployer.on_applied = partial(self._report_applied, self.applier_of(group), deployer.on_applied)  # type: ignore[method-assign]
+
+    def _report_applied(
+        self, applier: Applier, on_applied: Callable[[Entry, Micros], None], entry: Entry, now: Micros
+    ) -> None:
+        if not self._silent:
+            is_named = applier.deployment is not None
+            report_run(self._context, applier.group, self._name, applier.code, entry, is_named)
+        on_applied(entry, now)
 
     async def close_group(self, group: GroupId) -> None:
         observer = self._observers[group]
@@ -288,8 +301,8 @@ class GroupObserver:
             self._context.trace.count("event/leader-lost-by-reset")
         if not self._core.has_ready and not self.has_failed:
             self._checker.wrote_everything(self._id)
-        # The origin is unknown while a state is being restored.
-        if state.origin != UNKNOWN_ORIGIN and not self._context.diverged:
+        # The origin is unknown while a state is being restored. A standby may have no state.
+        if state.origin not in (UNKNOWN_ORIGIN, STANDBY_ORIGIN) and not self._context.diverged:
             self._checker.applied(self._id, state.applied, state.digest, state.origin)
 
     def sent(self, message: Message) -> None:

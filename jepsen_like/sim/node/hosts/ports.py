@@ -6,6 +6,7 @@ from typing import Any
 
 from jepsen_like.faults import NEXT_RELEASE
 from jepsen_like.sim.node.context import NodeTierContext, client_address
+from jepsen_like.sim.node.hosts.codes import HostCodes
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
 from jepsen_like.sim.plan import Snapshotting
@@ -43,6 +44,7 @@ class HostPorts(SimPorts):
         self.segment_size, self.part_size = plan.segment, plan.snapshot.part
         self.former_addresses = (client_address(host.name),)
         self.free_bytes = host.free_bytes
+        self.declared_codes = HostCodes(host.context, host.name, host.stored_codes, self.offload())
         self.access_list = _ACCESS_LIST if plan.access_list else None
 
     def scratch(self, folder: Path | None) -> Path | None:

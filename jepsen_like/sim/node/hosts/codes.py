@@ -1,0 +1,101 @@
+"""The `Codes` port of a simulated host. Ids are declared, and a helper is a second applier in the node's process."""
+
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
+from jepsen_like.sim.node.context import NodeTierContext
+from jepsen_like.sim.verdict import Violation
+from raftlog.core.deployment import Code
+from raftlog.core.entry import Entry
+from raftlog.core.ids import GroupId, Index
+from raftlog.machine.applying.old_state import OldCodeUnusable, Progress, Setup
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.codes import Helper, LocalHelper
+from raftlog.node.offload import Offload
+from raftlog.testing.offload import InlineOffload
+
+
+class DeclaredCodes:
+    """The codes of a node of a restored or cloned cluster, which has had every class."""
+
+    hosts_differ = False
+
+    def __init__(self, context: NodeTierContext) -> None:
+        self._context = context
+
+    def code_of(self, make: Callable[[], StateMachine]) -> Code:
+        machines = (group.machines for group in self._context.groups.values())
+        return next(each.code_of(make) for each in machines if make in each.classes)
+
+    def is_accepted(self, code: Code) -> bool:
+        return False
+
+    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
+        return True
+
+    async def open(self, setup: Setup) -> Helper:
+        return LocalHelper(self._class_for(setup), setup, InlineOffload())
+
+    async def on_in_force(self, group: GroupId) -> None:
+        """Do nothing: no old sources need to be removed."""
+
+    async def keep_dropped(self, group: GroupId, index: Index, attributes: bytes) -> str:
+        return "no file, since the host is simulated"
+
+    def _class_for(self, setup: Setup) -> Callable[[], StateMachine]:
+        assert setup.code is not None, "a node runs its own class without the port"
+        return self._context.groups[setup.group].machines.class_for(setup.code)
+
+
+class HostCodes(DeclaredCodes):
+    """The codes of a node under faults, which can run only the classes that its disk has seen."""
+
+    def __init__(self, context: NodeTierContext, name: str, stored: set[Code], offload: Offload) -> None:
+        super().__init__(context)
+        self._name = name
+        self._stored = stored
+        self._offload = offload
+
+    def code_of(self, make: Callable[[], StateMachine]) -> Code:
+        self._stored.add(code := super().code_of(make))
+        return code
+
+    async def open(self, setup: Setup) -> Helper:
+        context, code = self._context, setup.code
+        if code is None or code not in self._stored:
+            context.trace.count("event/old-code-missing")
+            raise OldCodeUnusable(f"this node has no sources of {code}")
+        context.trace.count("event/helper-started")
+        report = partial(report_run, context, setup.group, self._name, code)
+        return _ObservedHelper(self._class_for(setup), setup, self._offload, report)
+
+
+class _ObservedHelper(LocalHelper):
+    def __init__(
+        self,
+        make: Callable[[], StateMachine],
+        setup: Setup,
+        offload: Offload,
+        report: Callable[[Entry, bool], None],
+    ) -> None:
+        super().__init__(make, setup, offload)
+        self._report = report
+
+    async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
+        LOCAL_ERRORS.set([])  # injected errors are meant for the node's own class
+        progress = await super().apply(entries, digested)
+        for entry in entries[: len(progress.replayed)]:
+            self._report(entry, progress.deployment is not None)
+        return progress
+
+
+def report_run(
+    context: NodeTierContext, group: GroupId, name: str, code: Code, entry: Entry, is_named: bool
+) -> None:
+    """Report that a node or its helper has applied an entry. `is_named` says whether its log had named any code."""
+    try:
+        with context.groups[group].naming_violations():
+            context.groups[group].machines.record_run(name, code, entry, is_named=is_named)
+    except Violation as problem:
+        context.fail_run(problem)
