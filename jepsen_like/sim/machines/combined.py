@@ -76,13 +76,6 @@ async def send_receipt(due: ReceiptDue, delivery: Delivery) -> None:
     await asyncio.sleep(0.05)  # a fault in this pause repeats the event
 
 
-class DearerJournals(CombinedJournals):
-    """An edit that changes what commands and timers do, without a new version."""
-
-    name = "Journals"
-    fee = 2
-
-
 class MigratedJournals(CombinedJournals, predecessor=CombinedJournals):
     """The next version, which takes over the whole state."""
 
@@ -90,17 +83,6 @@ class MigratedJournals(CombinedJournals, predecessor=CombinedJournals):
     version = CombinedJournals.version + 1
 
     def migrate(self, old: CombinedJournals) -> None:
-        self.restore(old.write(old.capture()), old.version)
-
-
-class DearerMigratedJournals(CombinedJournals, predecessor=DearerJournals):
-    """The same edit of the next version."""
-
-    name = "Journals"
-    version = MigratedJournals.version
-    fee = 2
-
-    def migrate(self, old: DearerJournals) -> None:
         self.restore(old.write(old.capture()), old.version)
 
 

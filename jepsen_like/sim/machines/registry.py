@@ -4,13 +4,8 @@ from collections.abc import Mapping, Sequence
 
 from jepsen_like.faults import MachineName
 from jepsen_like.sim.machines.codes import declared_code
-from jepsen_like.sim.machines.combined import (
-    CombinedJournals,
-    DearerJournals,
-    DearerMigratedJournals,
-    MigratedJournals,
-    NewerRecords,
-)
+from jepsen_like.sim.machines.combined import CombinedJournals, MigratedJournals, NewerRecords
+from jepsen_like.sim.machines.combined_edit import DearerJournals, DearerMigratedJournals
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.kv_unversioned_edit import Mended
 from jepsen_like.sim.machines.kv_v1 import Store

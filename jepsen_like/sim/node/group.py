@@ -23,8 +23,9 @@ from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.split import Split
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
+from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -64,12 +65,15 @@ class SimGroup:
         """The group from whose state a split has created this group."""
         self.split: Split | None = None
         """The split that has started this group's children."""
+        self._born_with: set[int] = set()
 
     def descend_from(self, parent: "SimGroup", split: Split) -> None:
         """Make this new group a child, whose log continues after its parent's seal."""
         seal = split.seal_of(parent.id)
         assert seal is not None, f"{split} has not started the children of group {parent.id}"
+        assert self.listed is not None and self.listed.birth is not None, f"group {self.id} is no child"
         self.parent, parent.split = parent, split
+        parent._born_with.add(self.listed.birth.digest)
         self.checker.log.inherit(parent.checker.log, seal)
         self.machines.used |= parent.machines.used
         self.machines.edited = parent.machines.edited
@@ -88,22 +92,22 @@ class SimGroup:
         entries = (self.checker.log.entry(index) for index in range(1, len(self.checker.log) + 1))
         return tuple(entry for entry in entries if entry is not None)
 
-    def switches(self, up_to: Index | None = None) -> list[Switch]:
-        """Return the committed switches, including those that a child has inherited."""
-        records = map(record_in, self.log_with_ancestors()[:up_to])
-        return [record for record in records if isinstance(record, Switch)]
+    def named_codes(self) -> list[Code]:
+        """Return the code that a child has inherited, if any, and the codes of the group's committed switches."""
+        codes = [each.code for each in map(record_in, self.committed_log()) if isinstance(each, Switch)]
+        if self.parent is None:
+            return codes
+        inherited = StreamReader(self.parent._first_states_of_children[self.id]).head().deployment
+        return codes if inherited is None else [inherited.code, *codes]
 
     @property
     def class_in_force(self) -> Callable[[], StateMachine]:
         """The class that the last committed switch names, or else the latest class that some node has run."""
-        return self._class_of(self.switches()[-1:])
-
-    def _class_of(self, switches: Sequence[Switch]) -> Callable[[], StateMachine]:
-        return self.machines.class_for(switches[0].code) if switches else self.machines.latest
+        return self.machines.class_for(codes[-1]) if (codes := self.named_codes()) else self.machines.latest
 
     def new_applier(self) -> Applier:
         """Return a fresh applier for replaying `committed_log`."""
-        first = self._class_of(self.switches(self.checker.log.inherited)[-1:] or self.switches())
+        first = self.machines.class_for(codes[0]) if (codes := self.named_codes()) else self.machines.latest
         applier = Replay(first, self.machines.class_for, self.id, self.first_versions, self.skipped)
         if self.parent is not None:
             applier.restore(self.parent._first_states_of_children[self.id])
@@ -111,16 +115,23 @@ class SimGroup:
 
     @cached_property
     def _first_states_of_children(self) -> dict[GroupId, list[bytes]]:
-        """The snapshots that result from replaying the log up to the seal, and dividing that state."""
+        """The snapshots that result from replaying the log up to the seal, and dividing that state.
+
+        Code may be deployed while the state is sealed. The digests in `_born_with` tell which code has divided it.
+        """
         assert self.split is not None, f"group {self.id} has no children"
-        applier = self.new_applier()
+        applier, seal = self.new_applier(), self.split.seal_of(self.id)
+        assert seal is not None, f"group {self.id} was never sealed"
+        division = Division(self.split.children_of(self.id), self.split.shards)
+        children: list[ChildState] = []
         for entry in self.committed_log():
             applier.apply(entry)
-            if entry.id == self.split.seal_of(self.id):
-                break
-        division = Division(self.split.children_of(self.id), self.split.shards)
-        pieces = list(applier.write(applier.capture()))
-        return {child.group: child.pieces for child in division.of_snapshot(applier, pieces)}
+            is_switch = entry.index > seal.index and isinstance(record_in(entry), Switch)
+            if entry.id == seal or (is_switch and applier.seal is not None and not applier.seal.is_released):
+                children = list(division.of_snapshot(applier, list(applier.write(applier.capture()))))
+                if self._born_with.issuperset(child.digest for child in children):
+                    break
+        return {child.group: child.pieces for child in children}
 
     def with_name(self, problem: AssertionError) -> AssertionError:
         """Return the violation with this group's id in its message. Violations of group 0 are unchanged."""
@@ -200,7 +211,9 @@ class MachineClasses:
             return
         first, first_code, was_named = self._runs.setdefault(entry.index, (node, code, is_named))
         if is_named and was_named and not code.may_run(first_code):
-            raise Violation("U3", f"{node} runs entry {entry.index} with {code}, {first} did with {first_code}")
+            raise Violation(
+                "U3", f"{node} runs entry {entry.index} with {code}, {first} did with {first_code}"
+            )
         if not is_named:
             used = {self.class_at(index) for index in self.used}
             self.edited |= len({kind.version for kind in used}) < len(used)

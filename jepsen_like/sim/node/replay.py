@@ -27,7 +27,11 @@ class Replay(Applier):
         self._begin_with(make, group, versions, skipped)
 
     def _begin_with(
-        self, make: Callable[[], StateMachine], group: GroupId, versions: Versions, skipped: Sequence[CommandId]
+        self,
+        make: Callable[[], StateMachine],
+        group: GroupId,
+        versions: Versions,
+        skipped: Sequence[CommandId],
     ) -> None:
         super().__init__(make, group=group, versions=versions, skipped=skipped, checks_code=False)
 

@@ -211,9 +211,9 @@ class Reconfiguration:
         The promotion leads to the deletion of another replica, which may be the only replica that could lead.
         """
         state, progress = self._state, self._progress[node]
-        return state.chosen_leader is None or (
-            progress.applied >= state.memberships[-1].index and not progress.unfit
-        )
+        if state.chosen_leader is None or node in state.promotable_standbys:
+            return True
+        return progress.applied >= state.memberships[-1].index and not progress.unfit
 
     def _raise_versions(self, membership: Membership) -> Membership | None:
         """Return a membership with higher versions if all members have recently reported support, otherwise None.

@@ -112,10 +112,9 @@ class Follower(Role):
         The node stops deferring once the timeout has backed off: the others have had their chance, and this node
         may be the only one that can win.
         """
-        self._deferred += 1
-        return (
-            self.state.degraded and self._deferred <= DEFERRED_CAMPAIGNS and not self.state.backoff_exponent
-        )
+        state, self._deferred = self.state, self._deferred + 1
+        is_second_choice = state.degraded and not state.campaigns_undeferred
+        return is_second_choice and self._deferred <= DEFERRED_CAMPAIGNS and not state.backoff_exponent
 
     def step(self, message: Message) -> Transition | None:
         """Process a message from the leader or from a candidate."""

@@ -101,6 +101,10 @@ class State:
         """Whether this node keeps the group at its command version, because its class has yet to be checked."""
         self.holds_level = False
         """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
+        self.campaigns_undeferred = False
+        """Whether this node is a standby that has never known a leader: all nodes may have restarted with new code."""
+        self.promotable_standbys: frozenset[NodeId] = frozenset()
+        """On a leader, the followers that may become voters although their code is not in force."""
         self.holds_log = False
         """Whether this node, as leader, appends only no-ops of its driver, because the state crosses to other code."""
         self.prepared_switch: tuple[EntryId, bytes] | None = None

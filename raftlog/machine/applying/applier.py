@@ -647,6 +647,9 @@ class Applier:
             assert not seal.is_released, f"group {self._group} has released its state"
             self.applied, self.versions = seal.at, seal.versions
             self._set_log_time(seal.log_time)
+        if self.deployment is not None:  # the switch may have followed the seal
+            since = min(self.deployment.since, self.applied.index)
+            self.deployment = msgspec.structs.replace(self.deployment, since=since)
         self._group = group
         # The child's leader declares the handlers again, under a history that gives their events other keys.
         self._runner.seal, self._runner.outbox, self._runner.groups.listed = None, Outbox(), NO_GROUPS

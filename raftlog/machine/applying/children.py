@@ -80,7 +80,7 @@ class Division:
         copy.digest = state_digest(copy, in_parts=False)().digest
         # Replicas that divided the state before and after a switch would disagree about the child's code.
         if copy.deployment is not None and copy.deployment.number > 1:
-            copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.deployment.since, copy.digest)
+            copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.deployment.number, copy.digest)
         return None
 
     def _keeps_timer(self, copy: Applier, part: set[int], timer: Timer) -> bool:

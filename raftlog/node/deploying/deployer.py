@@ -68,7 +68,7 @@ class Deployer:
         self._announced: Deployment | None = None
         """The last deployment under which the node's own class has run in this process."""
         self._settled_term: Term = 0
-        self._is_prepared = False
+        self._is_prepared = self._has_known_leader = False
         self._own_turn_after: Index = 0
         """The last switch to other code that the node's own class has run into."""
         self.is_unchecked = False
@@ -195,7 +195,7 @@ class Deployer:
     def stage(self) -> Stage:
         if (standby := self.standby) is None:
             return Stage.RUNS
-        return Stage.OUTDATED if self._is_outdated and standby.stage is Stage.PREPARING else standby.stage
+        return Stage.OUTDATED if self._is_outdated else standby.stage
 
     @property
     def _is_outdated(self) -> bool:
@@ -261,7 +261,7 @@ class Deployer:
     def problem(self) -> str:
         """A sentence about what needs an operator, or ""."""
         if self.standby is not None:
-            return self.standby.problem or self.why_stuck
+            return "" if self._is_outdated else self.standby.problem or self.why_stuck
         if self.deployment is None and self.switching is not None and self.switching.waits_for:
             return f"new code would still replay old commands; the protection waits for {self.switching.waits_for}"
         return ""
@@ -326,6 +326,8 @@ class Deployer:
         state = self._state
         if self._codes is None:
             return
+        self._has_known_leader |= self._raft.leader is not None
+        state.campaigns_undeferred = self.standby is not None and not self._has_known_leader
         state.holds_version = self.is_unchecked or self.standby is not None or self._is_taking_over
         if state.membership.versions.level < LOGS_CODE:
             return
@@ -463,6 +465,7 @@ class Deployer:
         }
         reports = {node: report for node, (report, _) in self._reports.items()}
         reports[state.node] = self._own_report()
+        state.promotable_standbys = self._promotable_standbys(reports) if len(reports) > 1 else frozenset()
         # The leader decides only once it knows the code in force at the end of its log.
         has_no_state = standby is not None and bool(standby.why_no_state)
         applied = self._replica.applied
@@ -476,7 +479,7 @@ class Deployer:
         elif standby is not None and (
             runners := [node for node, each in reports.items() if each.stage is Stage.RUNS]
         ):
-            self._raft.transfer(runners[0], now, even_if_unfit=True)
+            switching.hand_over(runners, now)
         self._notify(switching, reports, now)
         return switching.crossing
 
@@ -487,8 +490,29 @@ class Deployer:
             switching.append_switch(deployment.code, now)
             self._replica.snapshot_schedule.request()
 
+    @property
+    def _has_begun_with_switch(self) -> bool:
+        """Whether this standby was elected right after crossing, so that its own class is about to take over."""
+        at, state = self.standby and self.standby.crossed, self._state
+        return at is not None and at.term < state.term == state.log.term_at(at.index + 1)
+
+    def _promotable_standbys(self, reports: dict[NodeId, CodeReport]) -> frozenset[NodeId]:
+        """Return the prepared standbys that would not replace the last voter that can run the code in force."""
+        membership, silent = (
+            self._state.membership,
+            {peer.id for peer in self._raft.role.peers if peer.silent},
+        )
+        holders = {node for node in membership.ids if node not in reports or reports[node].has_state} - silent
+        return frozenset(
+            member.id
+            for member in membership.members
+            if member.id in reports
+            and reports[member.id].stage in (Stage.READY, Stage.OUTDATED)
+            and (not holders or holders & {member.id, *membership.voters} - {member.replaces})
+        )
+
     def _notify(self, switching: Switching, reports: dict[NodeId, CodeReport], now: Micros) -> None:
-        state, is_standby = self._state, self.standby is not None
+        state, is_standby = self._state, self.standby is not None and not self._has_begun_with_switch
         is_due = now >= self._notify_at
         if is_due:
             self._notify_at = now + state.settings.election_timeout // _REPEATS_PER_TIMEOUT

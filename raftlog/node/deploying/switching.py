@@ -1,6 +1,7 @@
 """`Switching`: a leader chooses the next code of its group, and conducts the crossing to it."""
 
-from collections.abc import Collection, Mapping
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -96,6 +97,7 @@ class Switching:
         self._candidates: Collection[NodeId] = ()
         self._deadline: Micros = 0
         self._is_handing_over = False
+        self._transfers = Counter[NodeId]()
         self._retry_at: Micros = 0
         self._failures = 0
         self.switch_index: Index = 0
@@ -115,6 +117,14 @@ class Switching:
             self._name_first_code(reports, now)
         elif not self._admit_hosts(deployment, reports, now):
             self._begin_if_due(deployment, reports, now)
+
+    def hand_over(self, successors: Sequence[NodeId], now: Micros) -> bool:
+        """Begin a transfer of leadership, to another successor than last time: that one's disk may hang."""
+        if self._raft.role.transfer_target is not None:
+            return False
+        successor = min(successors, key=self._transfers.__getitem__)
+        self._transfers[successor] += 1
+        return isinstance(self._raft.transfer(successor, now, even_if_unfit=True), TransferBegun)
 
     def end(self) -> None:
         """Let the log go on."""
@@ -188,8 +198,8 @@ class Switching:
             self._begin(candidate, reports, now, is_orphaned=is_orphaned)
             return
         self.waits_for = self._describe_wait(deployment.code, candidate, reports, now)
-        if own.stage is not Stage.RUNS and (successors := runners or ([] if own.has_state else holders)):
-            self._raft.transfer(successors[0], now, even_if_unfit=True)
+        if own.stage is not Stage.RUNS and (successors := runners if own.has_state else runners + holders):
+            self.hand_over(successors, now)
         elif own.stage is not Stage.RUNS:
             is_preparing = any(report.stage is Stage.PREPARING for report in reports.values())
             self.is_stuck = not is_patient and not is_preparing
@@ -239,8 +249,7 @@ class Switching:
             if state.node in crossed:
                 self.append_switch(crossing.code, now)
             else:
-                answer = self._raft.transfer(crossed[0], now, even_if_unfit=True)
-                self._is_handing_over = isinstance(answer, TransferBegun)
+                self._is_handing_over = self.hand_over(crossed, now)
         elif not trying or not agrees(lambda node: node in trying or node in passive):
             self._abandon("too few nodes could take over the state", now)
         elif own.has_state is crossing.is_orphaned or (
@@ -288,7 +297,9 @@ class Switching:
             advice = f"if those belong to the host, start {self._names(candidate.voters)} with --accept-code settings"
             return f"{wait}, which differs only in constants of {modules}; {advice}"
         rivals = {
-            node: each.code for node, each in offered.items() if each.code and node not in candidate.voters
+            node: each.code
+            for node, each in offered.items()
+            if each.code and not each.code.may_run(candidate.code)
         }
         return f"{wait}: {self._describe_differences(candidate.code, rivals)}" if rivals else wait
 

@@ -160,7 +160,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
             "promised_until hurries_until "
             "vote votes_refused_until wall wall_at disputed holds_level holds_version unreproduced "
-            "holds_log prepared_switch",
+            "holds_log prepared_switch campaigns_undeferred promotable_standbys",
             clocks=_PART,
             disk=_PART,
             digests=_PART,

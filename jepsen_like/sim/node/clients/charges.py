@@ -35,7 +35,7 @@ class Charges(FeatureWorkload):
 
     def check_run(self, world: World) -> None:
         for group in serving_groups(world):
-            codes = [switch.code for switch in group.switches()]
+            codes = group.named_codes()
             if len(set(codes)) > 1:
                 world.trace.count("event/code-switched")
             if len(codes) > 2 and codes[-1] != codes[-2] and codes[-1] in codes[:-2]:

@@ -106,7 +106,7 @@ class HostFaults:
         if fault.to >= len(self._world.machines.classes):
             raise Skipped(f"the machine has no class {fault.to}")
         is_edit = self._world.plan.is_combined and fault.to % 2
-        if is_edit and not all(group.switches() for group in self._world.live_groups):
+        if is_edit and not all(group.named_codes() for group in self._world.live_groups):
             raise Skipped("a log names no code yet, so that an edit would change the past")
         back, host.class_index = fault.to < host.class_index, fault.to
         self._world.effects.count("class-taken-back" if back else "class-changed")
