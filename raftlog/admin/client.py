@@ -282,9 +282,11 @@ class Operator:
         """Read a batch of the entries that a node has applied. Raises Unreachable or Refused."""
         return await self.call(address, methods.READ_LOG, wanted, timeout)
 
-    async def read_class(self, address: str, group: GroupId) -> RunningClass:
-        """Return the state machine class that a node runs for a group. Raises Unreachable or Refused."""
-        return await self.call(address, methods.READ_CLASS, methods.ReadClass(group))
+    async def read_class(
+        self, address: str, group: GroupId, code: bytes = b"", switched_at: Index = 0
+    ) -> RunningClass:
+        """Return the class that a node runs for a group, or that of a switch. Raises Unreachable or Refused."""
+        return await self.call(address, methods.READ_CLASS, methods.ReadClass(group, code, switched_at))
 
     async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveResponse:
         """Send an archiver's progress report to a node. Raises Unreachable or Refused."""

@@ -171,9 +171,11 @@ class HoldCheckpoint(NamedTuple):
 
 
 class ReadClass(NamedTuple):
-    """The group whose class is read."""
+    """The group whose class is read, and optionally the encoded code and the index of one of its switches."""
 
     group: GroupId
+    code: bytes = b""
+    switched_at: Index = 0
 
 
 def _by_name(struct: type[T], kind: type[Message]) -> Codec[T]:

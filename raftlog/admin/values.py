@@ -280,6 +280,7 @@ class LogResponse(msgspec.Struct, frozen=True, kw_only=True):
     holders: tuple[int, ...] = ()
     epoch: int = 0
     first_snapshot: bytes = b""
+    switched_at: Index = 0
 
 
 class SourceFile(msgspec.Struct, frozen=True):
@@ -299,6 +300,9 @@ class RunningClass(msgspec.Struct, frozen=True, kw_only=True):
     sources_id: str = ""
     sources: tuple[SourceFile, ...] = ()
     shards: int = 0
+    code: str = ""
+    switched_at: Index = 0
+    snapshot: bytes = b""
 
 
 class ArchivedGroup(msgspec.Struct, frozen=True):

@@ -39,6 +39,7 @@ from raftlog.archive.reading.sharded_past import ShardedPast
 from raftlog.core.entry import CommandId
 from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.applying.fingerprint import fingerprint
+from raftlog.machine.applying.sources import code_of
 from raftlog.machine.event import Position
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEAL
@@ -98,8 +99,8 @@ class Archive:
             place: a directory, a URL such as `s3://bucket/shop`, or a `Store`.
             key: the file with the secret key, if the archive is encrypted.
             classes: classes that stand in for archived classes of the same name. Others are imported as on the
-                nodes.
-            archived_code: import those other classes from the sources in the archive.
+                nodes. Of several versions of a class, each runs the commands that it ran in the cluster.
+            archived_code: run the commands of those other classes with their sources in the archive.
             checked: fail if a replay produces different results than the cluster did.
             scratch: the directory for the state machines' temporary files. None uses the system's default.
             on_note: called with each warning, such as when a moment is only partly available.
@@ -303,7 +304,9 @@ class Archive:
         if taken_out:
             earliest = Position(taken_out[0].entry.index)
             first = earliest if start is None else min(first, earliest)
-        with self.open(history, first, machine, code_at=last, checked=False) as past:
+        # Only the preview of an undo asks for the original code: any other replay tests the current class.
+        is_undo = bool(commands) and isinstance(machine, str)
+        with self.open(history, first, machine, code_at=last, checked=False, follows_code=is_undo) as past:
             return self._compare(past, first, last, taken_out, use_archived=True)
 
     def write_backup(
@@ -351,14 +354,14 @@ class Archive:
                     past.history,
                     past.position,
                     past.log_time,
-                    past.applier.class_versions.newest,
+                    past.newest_class,
                     differences.get(group),
                 )
                 for group, past in cut.pasts.items()
             }
             classes = [
                 *self._given_classes,
-                *(past.applier.class_versions.newest for past in cut.pasts.values()),
+                *(past.newest_class for past in cut.pasts.values()),
             ]
             for group, (history, position) in cut.unopened.items():
                 machine_class = self.open(history, position).machine_class
@@ -403,18 +406,29 @@ class Archive:
         *,
         code_at: Position | None = None,
         checked: bool = True,
+        follows_code: bool = True,
     ) -> Past[Any]:
         """Return a state machine as it was at a log position.
 
-        If the replay will continue up to the position `code_at`, the class that ran at that position is used.
+        If the replay will continue up to the position `code_at`, the class that ran at that position is used. Without
+        `follows_code`, that class runs all commands.
         """
 
         def find_class(info: SnapshotInfo) -> type[StateMachine]:
             if not isinstance(machine, str) and machine.name == info.machine:
                 return machine
-            return self._classes.find(info if code_at is None else history.info_at(code_at))
+            later_code = partial(history.last_switch, code_at or position)
+            return self._classes.find(info if code_at is None else history.info_at(code_at), later_code)
 
-        return Past(history, position, find_class, checked=checked and self._checked, scratch=self._scratch)
+        return Past(
+            history,
+            position,
+            find_class,
+            checked=checked and self._checked,
+            scratch=self._scratch,
+            classes=self._given_classes if follows_code else (),
+            old_codes=self._classes.old_codes if follows_code else lambda info: None,
+        )
 
     def _choose(
         self, moment: Moment, machine: MachineRef, name: str, start: When | None = None
@@ -533,26 +547,34 @@ class Archive:
         """Replay `past` up to `last` without some commands, and compare it with a replay of all commands."""
         history, info = past.history, past.history.info_at(last)
         with ExitStack() as stack:
-            if (
-                use_archived
-                and info.sources
-                and fingerprint(past.applier.class_versions.newest) != info.origin.code
-            ):
+            if use_archived and info.sources and not _has_run_all(past.newest_class, history, first, last):
                 run = archived_run(
                     history.files, history.group, first, last, checked=self._checked, scratch=self._scratch
                 )
                 return compare(stack.enter_context(run), past, last, without)
             # A ready-made state machine has no archived sources, but is installed with raftlog.
             is_ready_made = use_archived and info.spec.startswith("statemachines.")
-            machine_class = (
-                ClassLoader(history.files).find(info) if is_ready_made else past.applier.class_versions.newest
-            )
+            machine_class = ClassLoader(history.files).find(info) if is_ready_made else past.newest_class
             return compare(
                 LocalRun(stack.enter_context(self.open(history, first, machine_class)), last),
                 past,
                 last,
                 without,
             )
+
+
+def _has_run_all(
+    machine: type[StateMachine], history: MachineHistory, first: Position, last: Position
+) -> bool:
+    """Return whether a class is the code that the cluster ran between two positions."""
+    info = history.info_at(last)
+    if not info.code:
+        return fingerprint(machine) == info.origin.code
+    is_one_code = history.info_at(first).switched_at == info.switched_at and history.last_switch(last) in (
+        None,
+        code_of(machine),
+    )
+    return is_one_code and code_of(machine).id == info.code
 
 
 def _restored(

@@ -131,6 +131,7 @@ class ReadLogReply(_message.Message):
     HOLDERS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     FIRST_SNAPSHOT_FIELD_NUMBER: _builtins.int
+    SWITCHED_AT_FIELD_NUMBER: _builtins.int
     entries: _builtins.bytes
     """MessagePack: array of entries from the requested index; empty: the node lacks that entry"""
     first: _builtins.int
@@ -158,6 +159,8 @@ class ReadLogReply(_message.Message):
     """the version of `holders`; higher is newer"""
     first_snapshot: _builtins.bytes
     """for index 1 of a shard that a split created: its first manifest, if the node has it"""
+    switched_at: _builtins.int
+    """the index of the switch to the user's code that is in force; 0: the log names none"""
     @_builtins.property
     def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the last known nodes of a placed group that was removed"""
@@ -181,10 +184,11 @@ class ReadLogReply(_message.Message):
         holders: _abc.Iterable[_builtins.int] | None = ...,
         epoch: _builtins.int = ...,
         first_snapshot: _builtins.bytes = ...,
+        switched_at: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "first", b"first", "first_snapshot", b"first_snapshot", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "first", b"first", "first_snapshot", b"first_snapshot", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped", "switched_at", b"switched_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -195,15 +199,23 @@ class ReadClassRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     GROUP_FIELD_NUMBER: _builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    SWITCHED_AT_FIELD_NUMBER: _builtins.int
     group: _builtins.int
+    code: _builtins.bytes
+    """MessagePack: the code in a switch; empty: the code in force, which a standby refuses to describe"""
+    switched_at: _builtins.int
+    """the index of that switch"""
     def __init__(
         self,
         *,
         group: _builtins.int = ...,
+        code: _builtins.bytes = ...,
+        switched_at: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "group", b"group", "switched_at", b"switched_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -220,6 +232,9 @@ class ReadClassReply(_message.Message):
     SOURCES_ID_FIELD_NUMBER: _builtins.int
     SOURCES_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
+    CODE_FIELD_NUMBER: _builtins.int
+    SWITCHED_AT_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """the state machine's name"""
     spec: _builtins.str
@@ -230,6 +245,12 @@ class ReadClassReply(_message.Message):
     """empty: the class is not user-defined, or its sources are not stored"""
     shards: _builtins.int
     """0: the state machine is not sharded"""
+    code: _builtins.str
+    """the id of the user's code; empty: the log names none"""
+    switched_at: _builtins.int
+    """the index of the switch to that code"""
+    snapshot: _builtins.bytes
+    """the manifest of the snapshot that directly precedes the switch, if the node has it"""
     @_builtins.property
     def classes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the names of the class and its base classes"""
@@ -246,10 +267,13 @@ class ReadClassReply(_message.Message):
         sources_id: _builtins.str = ...,
         sources: _abc.Iterable[Global___SourceFile] | None = ...,
         shards: _builtins.int = ...,
+        code: _builtins.str = ...,
+        switched_at: _builtins.int = ...,
+        snapshot: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["classes", b"classes", "name", b"name", "release", b"release", "shards", b"shards", "sources", b"sources", "sources_id", b"sources_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["classes", b"classes", "code", b"code", "name", b"name", "release", b"release", "shards", b"shards", "snapshot", b"snapshot", "sources", b"sources", "sources_id", b"sources_id", "spec", b"spec", "switched_at", b"switched_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -348,6 +348,11 @@ class OperatorService:
         Callers that copy the snapshot pass either argument, and get an export from a replica that must keep its log.
         """
         node = self._node(group)
+        if node.stands_by(group):
+            reason = (
+                f"it takes no snapshot of group {group}, because its code is not in force: use another node"
+            )
+            raise CallRefused(Code.FAILED_PRECONDITION, reason)
         if linearizable and not covers:
             await _catch_up(node, group)
         accepts_export = linearizable or bool(covers)
@@ -427,9 +432,9 @@ class OperatorService:
         """Return a batch of the entries that the node has applied."""
         return await self._archiving.read_log(wanted)
 
-    async def read_class(self, group: GroupId) -> RunningClass:
-        """Return the class that the node runs for a group."""
-        return await self._archiving.read_class(group)
+    async def read_class(self, group: GroupId, code: bytes = b"", switched_at: Index = 0) -> RunningClass:
+        """Return the class that the node runs for a group, or the class of a switch."""
+        return await self._archiving.read_class(group, code, switched_at)
 
     def report_archive(self, report: ArchiveReport) -> ArchiveResponse:
         """Record an archiver's progress."""

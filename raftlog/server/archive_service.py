@@ -1,6 +1,7 @@
 """The pb.Admin calls that archivers use to read the log and the class sources, and to report their progress."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from raftlog.admin.values import (
     RunningClass,
     SourceFile,
 )
+from raftlog.core.deployment import Code as ClassCode
 from raftlog.core.digests import UNKNOWN_ORIGIN
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
@@ -32,7 +34,7 @@ from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.transport.client.consistency import Level
-from raftlog.upgrade.source_store import read_stored_sources
+from raftlog.upgrade.source_store import StoredClass, find_stored_code, read_stored_sources
 from raftlog.util.event_loop import future_of_callback
 
 _MAX_ENTRIES = 256
@@ -69,6 +71,8 @@ class ArchiveService:
         placed = listed if listed is not None and listed.placement is not None else None
         # The old replica of a move has no leader to ask.
         is_linearizable = request.linearizable and (placed is None or replica.raft.state.is_member)
+        # A standby provides its entries, but the archiver needs a node that can also take snapshots.
+        is_linearizable = is_linearizable and not node.stands_by(group)
         # A successful linearizable read proves that we have applied all that was acknowledged before `asked_at`.
         asked_at = node.clock.wall()
         is_current = is_linearizable and not await future_of_callback(
@@ -82,6 +86,7 @@ class ArchiveService:
         ):  # the archiver may have the first entries from an old replica
             birth = placed.membership
         first_snapshot = node.wal.first_snapshot(group) if request.first == 1 else None
+        deployment = replica.deployer.deployment
         response = LogResponse(
             entries=b"",
             first=state.log.first,
@@ -94,6 +99,7 @@ class ArchiveService:
             birth=b"" if birth is None else encode_membership(birth),
             leads=replica.raft.leads,
             first_snapshot=b"" if first_snapshot is None else encode_manifest(first_snapshot),
+            switched_at=deployment.since if deployment is not None and deployment.code.id else 0,
         )
         if not response.first <= request.first <= response.applied:
             return response
@@ -104,27 +110,46 @@ class ArchiveService:
         digest = state.digests.at(entries[-1].index) if is_trusted else None
         return msgspec.structs.replace(response, entries=msgspec.msgpack.encode(entries), digest=digest or 0)
 
-    async def read_class(self, group: GroupId) -> RunningClass:
-        """Describe a group's state machine class, including its source files if the node has stored them."""
+    async def read_class(
+        self, group: GroupId, encoded_code: bytes = b"", switched_at: Index = 0
+    ) -> RunningClass:
+        """Describe a group's state machine class, including its source files if the node has stored them.
+
+        With `encoded_code`, describe the class of the switch at `switched_at` instead.
+        """
         node = self._node(group)
         kind, served = node.machines.class_of(group), node.machines.directory.of_group(group)
         if kind is None or served is None:
             raise CallRefused(Code.NOT_FOUND, f"the cluster lists no group {group}")
-        id, files = (
-            await node.offload.run(partial(read_stored_sources, self._folder, kind, group))
-            if self._folder
-            else ("", {})
-        )
+        code = None
+        if encoded_code:
+            try:
+                code = msgspec.msgpack.decode(encoded_code, type=ClassCode)
+            except ValueError as error:
+                raise CallRefused(Code.INVALID_ARGUMENT, f"the code is malformed: {error}") from None
+        elif node.stands_by(group):
+            raise CallRefused(Code.FAILED_PRECONDITION, f"its code is not in force for group {group}")
+        elif (deployment := node.replica(group).deployer.deployment) is not None and deployment.code.id:
+            code, switched_at = deployment.code, deployment.since
+        crossed = [each for each in node.wal.snapshots.all(group) if each.meta.last.index == switched_at - 1]
+        id, files = "", dict[str, bytes]()
+        if self._folder and code is None:
+            id, files = await node.offload.run(partial(read_stored_sources, self._folder, kind, group))
+        elif self._folder and code is not None:
+            id, files = await node.offload.run(partial(_read_sources, self._folder, group, code))
         return RunningClass(
             name=served.name,
             classes=class_names(kind, kind.name)
             if group == META_GROUP and is_layout_name(served.name)
             else served.classes,
-            spec=spec_of_class(kind),
+            spec=code.spec if code is not None and encoded_code else spec_of_class(kind),
             release=__version__,
             sources_id=id,
             sources=tuple(SourceFile(*file) for file in files.items()),
             shards=served.shards,
+            code="" if code is None else code.id,
+            switched_at=switched_at,
+            snapshot=encode_manifest(crossed[-1]) if crossed and encoded_code else b"",
         )
 
     def report(self, report: ArchiveReport) -> ArchiveResponse:
@@ -203,6 +228,22 @@ class ArchiveService:
                 f"this node belongs to cluster {own_cluster:016x}, not to {cluster:016x}",
             )
         return self._node(group)
+
+
+def _read_sources(directory: Path, group: GroupId, code: ClassCode) -> tuple[str, dict[str, bytes]]:
+    """Return the fingerprint and the stored files of a code; both empty if they are missing or unreadable."""
+    # A script also holds the settings of its node, which do not belong into an archive.
+    if (
+        not code.spec.startswith("__main__:")
+        and (found := find_stored_code(directory, group, code)) is not None
+    ):
+        with suppress(OSError, ValueError):
+            index = (found[0] / "class.json").read_bytes()
+            names = (f"{module.name}.py" for module in msgspec.json.decode(index, type=StoredClass).modules)
+            return found[0].name, {"class.json": index} | {
+                name: (found[0] / name).read_bytes() for name in names
+            }
+    return "", {}
 
 
 def _holders(placement: Placement | None) -> tuple[int, ...]:

@@ -57,8 +57,12 @@ def runtime_versions() -> Mapping[str, str]:
 
 def surroundings(machine: type) -> Mapping[str, str]:
     """Return the version or hash of everything besides its class that a state machine's results may depend on."""
-    ours = {"raftlog": __version__, "msgspec": msgspec.__version__}
-    return {**ours, **runtime_versions(), **libraries(machine), **inputs(machine)}
+    return {**runtime(), **libraries(machine), **inputs(machine)}
+
+
+def runtime() -> Mapping[str, str]:
+    """Return the part of the `surroundings` that all classes share."""
+    return {"raftlog": __version__, "msgspec": msgspec.__version__, **runtime_versions()}
 
 
 def _sqlite_version() -> str:

@@ -11,4 +11,9 @@
 - `recorded_results`: checks that the old class still gives the acknowledged results.
 - `renamed_attributes`: finds a rename by the snapshot alone, if the old class no longer runs.
 - `source_store`, `recorded_commands`: load the previous class and the commands from the data directory.
+
+Earlier code also runs for real, in a standby and wherever a state is rebuilt outside a node.
+
+- `helper`: the process that runs stored sources.
+- `log_replay`, `stepping`: the replay of archives and salvage, which gives each entry to its own code.
 """

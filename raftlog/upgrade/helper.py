@@ -1,7 +1,8 @@
-"""The helper process, which runs a standby's earlier code from its stored sources, and both ends of its protocol.
+"""The helper process, which runs earlier code from its stored sources, and both ends of its protocol.
 
 One process has imported one code, under the real names of its modules, and holds the states of any number of groups.
-The node sends a request and waits for the response. The process exits when the node closes the pipe or dies.
+A standby, or a replay outside a node, sends a request and waits for the response. The process exits when its parent
+closes the pipe or dies.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ import signal
 import sys
 import tempfile
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
@@ -28,7 +29,9 @@ from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progre
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.undo import Undo
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
+from raftlog.upgrade.stepping import LocalState, Outcome, Step
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.text import describe_error
 from raftlog.util.worker import Importable, ParentProcess, Worker, WorkerEnded, load_machine_factory
@@ -82,6 +85,21 @@ class _Apply(_Request, frozen=True):
     digested: Sequence[Index]
 
 
+class _Step(_Request, frozen=True):
+    step: Step
+    has_undo: bool
+
+
+class _UndoResult(_Request, frozen=True):
+    """The parent's response to a `_Response.undo_call`."""
+
+    value: int | None
+
+
+class _Dependencies(_Request, frozen=True):
+    pass
+
+
 class _Write(_Request, frozen=True):
     """A request for the next pieces of a snapshot. The response is empty after the last."""
 
@@ -95,12 +113,14 @@ class _Close(_Request, frozen=True):
 class _Response(msgspec.Struct, frozen=True):
     value: msgspec.Raw
     error: str = ""
+    undo_call: str = ""
+    """A method of the parent's `Undo`, whose result a command waits for. `value` then holds the arguments."""
 
 
-_AnyRequest: Any = _Open | _Restore | _Apply | _Write | _Close
+_AnyRequest: Any = _Open | _Restore | _Apply | _Step | _UndoResult | _Dependencies | _Write | _Close
 
 
-# -- in the node
+# -- in the parent
 
 
 class HelperProcess:
@@ -114,6 +134,7 @@ class HelperProcess:
         self._stack: ExitStack | None = None
         self._numbers = count()
         self._handles: set[int] = set()
+        self._calling = threading.Lock()
         self.has_ended = False
 
     async def open(self, setup: Setup) -> "ProcessHelper":
@@ -133,14 +154,37 @@ class HelperProcess:
     async def ask(self, request: _Request, response: type[T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self.call, request, response)
 
-    def call(self, request: _Request, response: type[T]) -> T:
-        """Send a request, and wait for the response. Only one thread may call this."""
+    def open_blocking(self, setup: Setup) -> int:
+        """Create a state that lasts until `stop` at most, and return its handle. Raises OldCodeUnusable."""
+        handle = next(self._numbers)
         try:
-            if self._stack is None:
-                (stack := ExitStack()).enter_context(self._worker)
-                self._stack = stack
-            self._worker.send(request)
-            answer = self._worker.receive(_Response)
+            self.call(_Open(handle, setup, self._stored, self._spec), type(None))
+        except OSError as error:
+            raise OldCodeUnusable(f"its process cannot be started: {error}") from error
+        return handle
+
+    def stop(self) -> None:
+        """End a process whose states come from `open_blocking`."""
+        self.has_ended = True
+        self._worker.kill()
+        if self._stack is not None:
+            self._stack.close()
+
+    def call(self, request: _Request, response: type[T], undo: Undo | None = None) -> T:
+        """Send a request, and wait for the response."""
+        try:
+            with self._calling:
+                if self._stack is None:
+                    (stack := ExitStack()).enter_context(self._worker)
+                    self._stack = stack
+                self._worker.send(request)
+                while (answer := self._worker.receive(_Response)).undo_call:
+                    value = getattr(undo, answer.undo_call)(*msgspec.msgpack.decode(answer.value))
+                    self._worker.send(_UndoResult(request.handle, value))
+        except KeyboardInterrupt:  # the next response would answer this request
+            self.has_ended = True
+            self._worker.kill()
+            raise
         except WorkerEnded as ended:
             self.has_ended = True
             raise OldCodeUnusable(f"its process {ended}") from None
@@ -198,13 +242,65 @@ class ProcessHelper:
         self._process.release(self._handle, self._folder)
 
 
+class HelperState:
+    """One group's state in a `HelperProcess`, with the blocking methods of `LocalState`. They raise OldCodeUnusable."""
+
+    def __init__(self, process: HelperProcess, setup: Setup) -> None:
+        assert setup.code is not None, "a helper runs one code"
+        self.code = setup.code
+        self._process = process
+        self._handle = process.open_blocking(setup)
+
+    def step(self, step: Step, undo: Undo | None = None, commands: object = None) -> Outcome:
+        return self._process.call(_Step(self._handle, step, undo is not None), Outcome, undo)
+
+    def dependencies(self) -> Mapping[str, str]:
+        return self._process.call(_Dependencies(self._handle), dict[str, str])
+
+    def restore(self, pieces: Iterable[bytes | SharedFile]) -> None:
+        for piece in pieces:
+            self._process.call(_Restore(self._handle, [_Piece.of(piece)], is_last=False), type(None))
+        self._process.call(_Restore(self._handle, [], is_last=True), type(None))
+
+    def write(self) -> Iterator[bytes | SharedFile]:
+        is_first = True
+        while pieces := self._process.call(_Write(self._handle, is_first), list[_Piece]):
+            is_first = False
+            yield from (piece.unpack() for piece in pieces)
+
+    def close(self) -> None:
+        if not self._process.has_ended:
+            with suppress(OldCodeUnusable):
+                self._process.call(_Close(self._handle), type(None))
+
+
 # -- in the helper
+
+
+class _ParentsUndo(Undo):
+    """Forwards to the `Undo` of the parent, which outlasts the code that runs here."""
+
+    def __init__(self, call: Callable[..., Any]) -> None:
+        self._call = call
+
+    def original_id(self, purpose: str, id: int) -> int:
+        return int(self._call("original_id", purpose, id))
+
+    def end_command(self) -> None:
+        self._call("end_command")
+
+    def add_timer(self, number: int) -> None:
+        self._call("add_timer", number)
+
+    def timer_number(self, original: int) -> int:
+        return int(self._call("timer_number", original))
 
 
 class _States:
     """The states of one process, by handle."""
 
-    def __init__(self) -> None:
+    def __init__(self, undo: Undo) -> None:
+        self._undo = undo
         self._make: Callable[[], StateMachine] | None = None
         self._states: dict[int, OldState] = {}
         self._received: dict[int, list[bytes | SharedFile]] = {}
@@ -212,7 +308,7 @@ class _States:
         self._sent_files: dict[int, list[SharedFile]] = {}
         """The files of the last written snapshot, which exist only as long as these objects."""
 
-    def answer(self, request: _Open | _Restore | _Apply | _Write | _Close) -> object:
+    def answer(self, request: _Open | _Restore | _Apply | _Step | _Dependencies | _Write | _Close) -> object:
         handle = request.handle
         match request:
             case _Open():
@@ -226,6 +322,12 @@ class _States:
             case _Apply():
                 self._writing.pop(handle, None)
                 return self._states[handle].apply(request.entries, request.digested)
+            case _Step():
+                self._writing.pop(handle, None)
+                undo = self._undo if request.has_undo else None
+                return LocalState(self._states[handle].applier).step(request.step, undo)
+            case _Dependencies():
+                return LocalState(self._states[handle].applier).dependencies()
             case _Write():
                 return self._next_pieces(handle, is_first=request.is_first)
             case _Close():
@@ -258,7 +360,11 @@ def main() -> None:
     """Respond to requests from standard input until it is closed."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.set_threshold(*_COLLECT_AFTER)
-    node, states, requests = ParentProcess(), _States(), SimpleQueue[Any]()
+    node, requests = ParentProcess(), SimpleQueue[Any]()
+
+    def call_undo(method: str, *arguments: object) -> object:
+        node.send(_Response(msgspec.Raw(msgspec.msgpack.encode(arguments)), undo_call=method))
+        return requests.get().value
 
     def listen() -> None:  # in a thread, so that an endless command does not outlive the node
         while (request := node.receive(_AnyRequest)) is not None:
@@ -266,7 +372,7 @@ def main() -> None:
         os._exit(0)
 
     threading.Thread(target=listen, name="node", daemon=True).start()
-    nothing = msgspec.Raw(msgspec.msgpack.encode(None))
+    states, nothing = _States(_ParentsUndo(call_undo)), msgspec.Raw(msgspec.msgpack.encode(None))
     while True:
         try:
             response = _Response(msgspec.Raw(msgspec.msgpack.encode(states.answer(requests.get()))))

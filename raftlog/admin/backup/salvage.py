@@ -5,7 +5,9 @@ survivors may lack a placed group altogether. Such a group comes from an earlier
 """
 
 from collections.abc import Callable, Collection, Mapping
+from contextlib import closing
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -15,29 +17,33 @@ from raftlog.admin.backup.checkpoints import uncut_warnings
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, initial_log
 from raftlog.admin.backup.reader import BackupContents, BackupReader
-from raftlog.admin.backup.splits import fit_to_list, turn_into_child
+from raftlog.admin.backup.splits import fit_to_list, required_entry, turn_into_child
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
+from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry, EntryKind, create_entry, decode_commands
-from raftlog.core.group_list import GroupList, ListedGroup
+from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.split import public_name, replacing_split
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import NewerCommandVersion
+from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.division import NotDivisible
-from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader
+from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.seal import SEAL, SealAction, decode_seal_change
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
-from raftlog.node.results.expected_results import expected_of
+from raftlog.node.results.expected_results import OtherHistory, expected_of
 from raftlog.storage.snapshots import Manifest, SnapshotId
+from raftlog.upgrade.log_replay import UNCHECKED, DigestsDiffer, LogReplay, OldCodes, Pieces
+from raftlog.upgrade.source_store import find_stored_code
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
 
 STATE_SUFFIX = ".state"
 _FIRST = EntryId(1, 1)
+_REPLAY_ERRORS = UnusableFile, SnapshotRefused, ApplyStopped, NewerCommandVersion, OldCodeUnusable
 
 
 class CannotSalvage(Exception):
@@ -187,6 +193,7 @@ async def salvage(
     earlier: EarlierBackup | None = None,
     accept_loss: Collection[str] = (),
     replace: bool = False,
+    runtime: Mapping[str, str] | None = None,
     on_entry: Callable[[Index], None] = lambda index: None,
     on_warning: Callable[[str], None] = lambda text: None,
     failpoints: Failpoints = INERT,
@@ -194,8 +201,9 @@ async def salvage(
     """Rebuild the state of every group from stopped nodes, and write it to a backup. The directories are only read.
 
     Each group's newest snapshot is restored and the whole log after it is applied, because it is unknown which of
-    the last entries were committed. Each state temporarily needs as much space next to `file` as it takes in the
-    file. If this process is killed, the next salvage to the same name removes that scratch directory.
+    the last entries were committed. Entries of other code than the given class run in a helper process, from the
+    sources in the directories. Each state temporarily needs as much space next to `file` as it takes in the file. If
+    this process is killed, the next salvage to the same name removes that scratch directory.
 
     The backup has the groups that the rebuilt group 0 lists. A group of which nothing has survived starts empty,
     but a placed group only if `accept_loss` names it. A child that has not reached the survivors is built from its
@@ -212,9 +220,10 @@ async def salvage(
         accept_loss: the names of placed state machines or shards that may be outdated or missing.
         clock: generates the snapshot ids and dates the backup.
         replace: overwrite the file if it exists.
+        runtime: the versions of raftlog and Python, with which changed surroundings can be named.
         on_entry: called with the index of each applied entry.
-        on_warning: called if a command now has another outcome than the node has recorded, and for each state
-            machine whose attached groups may not match it.
+        on_warning: called if a command now has another outcome than the node has recorded, if a replay cannot be
+            verified, and for each state machine whose attached groups may not match it.
         failpoints: this process's failpoints.
 
     Raises:
@@ -229,60 +238,75 @@ async def salvage(
 
     async def write(
         source: Path, group: OfflineGroup, make: Callable[[], StateMachine], child: ListedGroup | None = None
-    ) -> Applier:
+    ) -> SnapshotHead:
         """Write the state of a group, or the part of it that belongs to a child."""
+        if group.why_unusable:
+            raise CannotSalvage(group.why_unusable)
         with scratch_folder(file) as folder:
             (folder / "files").mkdir()
-            applier = _replay(
-                source,
-                group,
+            replay = LogReplay(
                 make,
-                on_entry,
-                on_warning,
-                folder / "files",
-                keeps_keys=child is not None or group.group != META_GROUP,
+                group=group.group,
+                versions=group.log.recovered().base.membership.membership.versions,
+                folder=folder / "files",
+                skipped=group.skipped,
+                old_codes=old_codes,
+                runtime=runtime,
             )
-            membership = group.membership
-            if child is not None:
+            with closing(replay):
                 try:
-                    turn_into_child(applier, listed, child.id)
-                except NotDivisible as error:
-                    raise CannotSalvage(str(error)) from error
-                membership = MembershipAt(
-                    0, msgspec.structs.replace(child.membership, versions=applier.versions)
-                )
-            elif membership.index > applier.applied.index:
-                membership = MembershipAt(
-                    0, msgspec.structs.replace(membership.membership, versions=applier.versions)
-                )
-            if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
-                applier.apply(
-                    create_entry(group=group.group, at=_FIRST, kind=EntryKind.NO_OP, log_time=header.taken_at)
-                )
-            if applier.group == META_GROUP:
-                # A damaged log may end before the latest group list.
-                applier.adopt_group_list(latest_list(survivors))
-                writer.restart(_with_groups(header, applier.group_list))
-            fit_to_list(
-                applier, applier.group_list if applier.group == META_GROUP else listed, header.taken_at
-            )
-            manifest = await write_state(
-                writer,
-                applier.write_shared(applier.capture()),
-                applier.digest,
-                folder=folder,
-                id=SnapshotId(clock.entropy()),
-                group=applier.group,
-                meta=SnapshotMeta(applier.applied, membership, applier.log_time),
-                failpoints=failpoints,
-            )
+                    keeps_keys = child is not None or group.group != META_GROUP
+                    _replay(source, group, replay, on_entry, on_warning, keeps_keys=keeps_keys)
+                    head, pieces = final_state(replay, child)
+                    if head.group == META_GROUP:
+                        writer.restart(_with_groups(header, head.groups or NO_GROUPS))
+                    manifest = await write_state(
+                        writer,
+                        pieces(),
+                        head.digest,
+                        folder=folder,
+                        id=SnapshotId(clock.entropy()),
+                        group=head.group,
+                        meta=SnapshotMeta(head.at, _membership_at(head, group, child), head.log_time),
+                        failpoints=failpoints,
+                    )
+                except _REPLAY_ERRORS as error:
+                    raise CannotSalvage(f"group {group.group} after {replay.applied}: {error}") from error
         written.append(manifest)
-        return applier
+        return head
+
+    def final_state(replay: LogReplay, child: ListedGroup | None) -> tuple[SnapshotHead, Pieces]:
+        """Return a state as its own code has written it or, if it needs a change, as the given class does."""
+        is_first, latest = replay.own.group == META_GROUP, latest_list(survivors)
+        if child is None and (foreign := replay.foreign_state()) is not None:
+            head = foreign.head
+            groups = (head.groups or NO_GROUPS) if is_first else listed
+            is_current = not is_first or groups.changes >= latest.changes
+            if is_current and head.at.index >= required_entry(groups, head.group).index:
+                return foreign
+        applier = replay.applier
+        for loss in replay.losses:
+            on_warning(f"group {applier.group}: {loss}")
+        if child is not None:
+            try:
+                turn_into_child(applier, listed, child.id)
+            except NotDivisible as error:
+                raise CannotSalvage(str(error)) from error
+        if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
+            applier.apply(
+                create_entry(group=applier.group, at=_FIRST, kind=EntryKind.NO_OP, log_time=header.taken_at)
+            )
+        if applier.group == META_GROUP:
+            applier.adopt_group_list(latest)  # a damaged log may end before the latest group list
+        fit_to_list(applier, applier.group_list if applier.group == META_GROUP else listed, header.taken_at)
+        view = applier.capture()
+        return view.head, partial(applier.write_shared, view)
 
     written: list[Manifest] = []
-    with BackupWriter(file, header, replace=replace, failpoints=failpoints) as writer:
+    old_codes = OldCodes(partial(_find_sources, survivors))
+    with BackupWriter(file, header, replace=replace, failpoints=failpoints) as writer, old_codes:
         # Group 0 goes first, because its state determines which other groups exist.
-        listed = (await write(*best[META_GROUP], machine)).group_list
+        listed = (await write(*best[META_GROUP], machine)).groups or NO_GROUPS
         coverage = coverage_of(survivors, listed)
         coverage |= {
             entry.id: Coverage.MISSING
@@ -339,56 +363,87 @@ def _with_groups(header: Header, listed: GroupList) -> Header:
     return msgspec.structs.replace(header, groups=groups) if listed.changes else header
 
 
+def _membership_at(head: SnapshotHead, offline: OfflineGroup, child: ListedGroup | None) -> MembershipAt:
+    """Return the membership for a state, which is a child's or may end before the log does."""
+    if child is None and offline.membership.index <= head.at.index:
+        return offline.membership
+    membership = offline.membership.membership if child is None else child.membership
+    return MembershipAt(0, msgspec.structs.replace(membership, versions=head.versions or membership.versions))
+
+
+def _find_sources(
+    directories: Collection[Path], group: GroupId, code: Code, scratch: Path
+) -> tuple[Path, str] | None:
+    return next(filter(None, (find_stored_code(directory, group, code) for directory in directories)), None)
+
+
 def _replay(
     directory: Path,
     offline: OfflineGroup,
-    machine: Callable[[], StateMachine],
+    replay: LogReplay,
     on_entry: Callable[[Index], None],
     on_warning: Callable[[str], None],
-    files: Path,
     *,
     keeps_keys: bool,
-) -> Applier:
-    """Rebuild a group's state up to its last entry. `files` is the folder for state machines that keep files.
+) -> None:
+    """Rebuild a group's state up to its last entry, and warn of whatever differs or cannot be verified.
 
     With `keeps_keys`, the replay ends before a sealed group releases its state.
     """
-    if offline.why_unusable:
-        raise CannotSalvage(offline.why_unusable)
-    begins_with = offline.log.recovered().base.membership.membership.versions
-    applier = Applier(
-        machine, group=offline.group, versions=begins_with, skipped=offline.skipped, folder=files
-    )
-    try:
-        if offline.snapshot is not None:
-            applier.restore(read_snapshot(directory, offline.snapshot))
-        if offline.needs_replay:
-            first, records = applier.applied.index + 1, offline.records
-            expected = None if records is None else expected_of(applier, records, first - 1)
-            if records is not None and expected is not None and records.header.fault:
-                on_warning(f"the backup's state is unconfirmed: {records.header.fault}, and {OLD_FAULT_TEXT}")
-            elif expected is None:
-                on_warning(
-                    f"the replay of group {offline.group} is not checked, because the node has no records of "
-                    "this class's results. Salvage with the node's class, Python, libraries and environment"
-                )
-            for stretch in offline.log.stretches(first, offline.last.index):
-                for entry in read_entries(directory, offline.group, stretch):
-                    if keeps_keys and applier.seal is not None and _releases_state(entry):
-                        return applier
-                    if expected is None:
-                        applier.apply(entry)
-                    elif (mismatch := expected.apply(entry, {})) is not None:
-                        expected = None
-                        on_warning(
-                            f"{REPLAY_DIFFERS_TEXT}, so the backup has another state: {mismatch.text}. Salvage "
-                            "again with the node's Python, libraries, data files and environment"
-                        )
-                    on_entry(entry.index)
-    except (UnusableFile, SnapshotRefused, ApplyStopped, NewerCommandVersion) as error:
-        raise CannotSalvage(f"group {offline.group} after {applier.applied}: {error}") from error
-    assert applier.applied == offline.last, f"{applier.applied} is applied, {offline.last} is the last entry"
-    return applier
+    if offline.snapshot is not None:
+        replay.restore(partial(read_snapshot, directory, offline.snapshot))
+    if not offline.needs_replay:
+        return
+    first, records, differs = replay.applied.index + 1, offline.records, False
+    expected = None if records is None else expected_of(replay.own, records, first - 1)
+    if records is not None:
+        replay.checks_digests_after = records.header.accepted_to
+        if records.header.first_code is not None:
+            replay.begin_under(records.header.first_code)
+    if records is not None and expected is not None and records.header.fault:
+        on_warning(f"the backup's state is unconfirmed: {records.header.fault}, and {OLD_FAULT_TEXT}")
+    elif expected is None:
+        on_warning(
+            f"the replay of group {offline.group} is not checked, because the node has no records of "
+            "this class's results. Salvage with the node's class, Python, libraries and environment"
+        )
+
+    def report(difference: str) -> None:
+        nonlocal expected, differs
+        expected, differs, replay.checks_digests_after = None, True, UNCHECKED
+        cause = replay.why_standing_in if replay.has_stood_in else replay.changed_surroundings()
+        on_warning(
+            f"{REPLAY_DIFFERS_TEXT}, so the backup has another state: {difference}{f' ({cause})' if cause else ''}. "
+            "Salvage again with the node's code, Python, libraries, data files and environment"
+        )
+
+    stretches = offline.log.stretches(first, offline.last.index)
+    for entry in (entry for each in stretches for entry in read_entries(directory, offline.group, each)):
+        if keeps_keys and replay.outcome.is_sealed and _releases_state(entry):
+            break
+        has_digest = expected is not None and entry.index in expected.states
+        try:
+            outcome = replay.apply(entry, digests_attributes=has_digest)
+        except DigestsDiffer as error:
+            report(str(error))
+            outcome = replay.apply(entry)
+        try:
+            mismatch = expected and expected.compare(
+                entry, outcome.results, outcome.digest, outcome.attributes, {}
+            )
+        except OtherHistory:
+            expected = mismatch = None
+        if mismatch is not None:
+            report(mismatch.text)
+        elif expected is not None and expected.state_equal_at == entry.index:
+            replay.confirm_state()
+        on_entry(entry.index)
+    else:
+        assert replay.applied == offline.last, (
+            f"{replay.applied} is applied, {offline.last} is the last entry"
+        )
+    for doubt in () if differs else replay.doubts:
+        on_warning(f"group {offline.group} may have had another state: {doubt}")
 
 
 def _releases_state(entry: Entry) -> bool:

@@ -119,6 +119,10 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The `Keys.fingerprint` of the parts and sources. Empty if unencrypted, or written by release 0.2.0."""
     shards: int = 0
     """The number of shards of the state machine, or 0 if it is not sharded."""
+    code: str = ""
+    """The id of the user's code that runs the next entry. Empty if the log names none."""
+    switched_at: Index = 0
+    """The index of the switch to `code`. A snapshot from a deployment directly precedes that switch."""
 
     @property
     def machine(self) -> str:

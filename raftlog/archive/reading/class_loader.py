@@ -1,18 +1,23 @@
-"""`ClassLoader`: finds the state machine class with which archived entries are replayed."""
+"""`ClassLoader`: finds the state machine classes and the sources with which archived entries are replayed."""
 
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
-from raftlog.archive.errors import ReplayFailed
+from raftlog.archive.errors import ArchiveDamaged, ReplayFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
-from raftlog.archive.files.format import SnapshotInfo
+from raftlog.archive.files.encryption import WrongKey
+from raftlog.archive.files.format import CODE, SnapshotInfo
+from raftlog.core.deployment import Code
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_further_machine
-from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
+from raftlog.upgrade.log_replay import OldCodes
+from raftlog.upgrade.source_store import FOLDER, CodeUnusable, find_stored_code, load_stored_class
 
 ARCHIVED_CODE_HINT = "--archived-code runs the sources that the archive has of that time"
 
@@ -26,36 +31,67 @@ class ClassLoader:
         """Store the settings.
 
         With `archived`, the sources in the archive are preferred. A process can load only one version of those
-        sources.
+        sources, so other versions run in helper processes.
         """
         self._files = files
         self._provided = {machine_class.name: machine_class for machine_class in provided}
         self._archived = archived
         self._loaded: dict[str, type[StateMachine]] = {}
+        self._old_codes = OldCodes(self._extract) if archived else None
 
-    def find(self, info: SnapshotInfo) -> type[StateMachine]:
-        """Return the class that replays the entries after a snapshot. Raises ReplayFailed if it cannot be loaded."""
+    def old_codes(self, info: SnapshotInfo) -> OldCodes | None:
+        """Return the helpers for archived sources, unless those must not run or a provided class replaces them."""
+        return None if info.machine in self._provided else self._old_codes
+
+    def find(
+        self, info: SnapshotInfo, later_code: Callable[[], Code | None] = lambda: None
+    ) -> type[StateMachine]:
+        """Return the class that replays the entries after a snapshot. Raises ReplayFailed if it cannot be loaded.
+
+        `later_code` returns the code at the end of the replay, if a switch follows the snapshot.
+        """
         if info.machine in self._provided:
             return self._provided[info.machine]
         if info.spec not in self._loaded:
-            self._loaded[info.spec] = self._load(info)
+            self._loaded[info.spec] = self._load(info, later_code)
         if (machine_class := self._loaded[info.spec]).name != info.machine:
             raise ReplayFailed(
                 f"{info.spec} is the class {machine_class.name} now, and {info.name} had {info.machine}"
             )
         return machine_class
 
-    def _load(self, info: SnapshotInfo) -> type[StateMachine]:
+    def _load(self, info: SnapshotInfo, later_code: Callable[[], Code | None]) -> type[StateMachine]:
         try:
             if not (self._archived and info.sources):
                 return load_further_machine(info.spec)
-            with tempfile.TemporaryDirectory() as folder, importing_apart(info.spec.partition(":")[0]):
-                return load_stored_class(write_sources(self._files, info.sources, Path(folder)))
+            with tempfile.TemporaryDirectory() as scratch:
+                code = later_code()
+                found = (
+                    None if code is None or not code.id else self._extract(META_GROUP, code, Path(scratch))
+                )
+                folder, spec = found or (write_sources(self._files, info.sources, Path(scratch)), info.spec)
+                with importing_apart(spec.partition(":")[0]):
+                    return load_stored_class(folder, spec)
         except (BadMachine, CodeUnusable) as error:
             hint = f"; {ARCHIVED_CODE_HINT}" if info.sources and not self._archived else ""
             raise ReplayFailed(
                 f"{info.name} needs its class: {error}. --class module:Class names it{hint}"
             ) from error
+
+    def _extract(self, group: GroupId, code: Code, scratch: Path) -> tuple[Path, str] | None:
+        """Extract the archived sources of a code, and return their folder and the class. Raises StoreFailed."""
+        stored = [name.removeprefix(CODE).partition(".")[0] for name in self._files.names(CODE)]
+        # The sources come from one node, whose settings may give them another fingerprint than the code has.
+        for sources in sorted(stored, key=lambda sources: Path(sources).name != code.id):
+            directory = Path(tempfile.mkdtemp(dir=scratch))
+            (directory / FOLDER).mkdir()
+            with suppress(ArchiveDamaged, WrongKey):
+                folder = write_sources(self._files, sources, directory / FOLDER)
+                if folder.name == code.id:
+                    return folder, code.spec
+                if (found := find_stored_code(directory, group, code)) is not None:
+                    return found
+        return None
 
 
 def write_sources(files: ArchiveFiles, sources: str, parent: Path) -> Path:

@@ -103,7 +103,7 @@ def list_commands(
         first = start.ordinal if index == start.index else 0
         for ordinal in range(first, end.ordinal if index == end.index else len(step.commands)):
             if command_filter.matches(command := step.commands[ordinal]):
-                result, machine = (None, None) if past is None else (step.results[ordinal], past.state)
+                result, machine = (None, None) if past is None else (step.results[ordinal], past.decoder)
                 yield describe(history.name, step.entry, ordinal, command, result, machine)
 
 

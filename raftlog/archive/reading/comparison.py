@@ -9,6 +9,7 @@ import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
@@ -147,13 +148,13 @@ def compare(
     if without:
         reference.record_ids()
         past.take_out(without)
-        past.applier.begin_undo(undo)
+        past.begin_undo(undo)
     for was in outcomes:
         undo.add_ids(was.ids)
         step = next(steps)
         first = start.ordinal if step.entry.index == start.index else 0
         differences.commands += len(step.results) - first
-        now = EntryOutcome(list(step.results), list(past.applier.emitted))
+        now = EntryOutcome(list(step.results), list(step.emitted))
         # Compare bytes first, which is cheap. Decode only what differs: two encodings may still mean the same.
         for ordinal, old, new in _differing_outcomes(step, first, was, now):
             if (
@@ -167,7 +168,7 @@ def compare(
                         ordinal,
                         step.commands[ordinal],
                         new.result,
-                        past.state,
+                        past.decoder,
                     ),
                     place=difference.path,
                     was=difference.old,
@@ -189,25 +190,26 @@ class LocalRun:
     def __init__(self, past: Past[Any], end: Position) -> None:
         self._past = past
         self._steps = past.steps(end)
-        self._declared = schema_of(past.applier.class_versions.newest)
+        self._declared = schema_of(past.newest_class)
         self._typed_dicts = self._declared.typed_dicts
         self._original = OriginalRun()
 
     def record_ids(self) -> None:
-        self._past.applier.begin_undo(self._original)
+        self._past.begin_undo(self._original)
 
     def declared(self) -> Schema:
         return self._declared
 
     def outcomes(self) -> list[EntryOutcome]:
-        applier = self._past.applier
         return [
-            EntryOutcome(list(step.results), list(applier.emitted), self._original.pop_ids())
+            EntryOutcome(list(step.results), list(step.emitted), self._original.pop_ids())
             for step in islice(self._steps, _ENTRIES_PER_MESSAGE)
         ]
 
     def explain(self, question: CommandOutcome) -> Answer:
-        return answer_of(self._past.state, question.body, question.result, question.events, self._typed_dicts)
+        return answer_of(
+            self._past.decoder, question.body, question.result, question.events, self._typed_dicts
+        )
 
     def parts(self) -> dict[str, int]:
         for _ in self._steps:  # exhaust the generator, which verifies digests after its last step
@@ -278,7 +280,7 @@ def archived_run(
     checked: bool,
     scratch: Path | None,
 ) -> Iterator[Reference]:
-    """Start a worker process that replays from `start` to `end` with the sources that were archived for `end`."""
+    """Start a worker process that replays from `start` to `end` with the archived sources of each code."""
     command = sys.executable, "-c", f"from {__name__} import main; main()"
     with (
         tempfile.TemporaryDirectory(prefix="raftlog-", dir=scratch) as folder,
@@ -296,9 +298,15 @@ def main() -> None:
     try:
         files = ArchiveFiles.open(open_store(job.place), Keys(secrets=job.secrets))
         history = History(files).machines[job.group]
-        machine_class = ClassLoader(files, archived=True).find(history.info_at(job.end))
+        classes = ClassLoader(files, archived=True)
+        machine_class = classes.find(history.info_at(job.end), partial(history.last_switch, job.end))
         with Past[Any](
-            history, job.start, lambda info: machine_class, checked=job.checked, scratch=Path(job.scratch)
+            history,
+            job.start,
+            lambda info: machine_class,
+            checked=job.checked,
+            scratch=Path(job.scratch),
+            old_codes=classes.old_codes,
         ) as past:
             run = LocalRun(past, job.end)
             while (request := parent.receive(_Request)) is not None:

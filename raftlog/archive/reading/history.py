@@ -25,6 +25,7 @@ from raftlog.archive.files.format import (
 )
 from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.moments import LATEST, CommandRef, Moment, time_text
+from raftlog.core.deployment import Code, Switch, record_in
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId, Index, Micros
@@ -434,6 +435,15 @@ class MachineHistory:
     def info_at(self, position: Position) -> SnapshotInfo:
         """Read the description of the nearest snapshot from which a position can be reached."""
         return self.info(self.base_snapshots(position)[0])
+
+    def last_switch(self, position: Position) -> Code | None:
+        """Return the code of the last switch between a position and its nearest snapshot, if there is one."""
+        code, first = None, self.base_snapshots(position)[0].last + 1
+        for batch in self.batches(first, position.index - 1):
+            for entry in batch.entries:
+                if entry.index < position.index and isinstance(record := record_in(entry), Switch):
+                    code = record.code
+        return code
 
     # -- moments
 

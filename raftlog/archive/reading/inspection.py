@@ -64,7 +64,7 @@ def contents_of(machine: MachineHistory) -> MachineContents:
                 first=snapshot.last + 1,
                 spec=info.spec,
                 version=info.command_version,
-                code=f"{info.origin.code:016x}",
+                code=info.code or f"{info.origin.code:016x}",
                 release=info.release,
                 has_sources=bool(info.sources),
             )

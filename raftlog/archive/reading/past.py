@@ -3,8 +3,9 @@
 import gc
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Generic, NamedTuple, ParamSpec, Self, TypeVar, cast
@@ -19,16 +20,19 @@ from raftlog.core.ids import Index
 from raftlog.core.membership import MembershipAt, decode_membership
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.calls import CallFailed, decode_result, encode_call, is_query
-from raftlog.machine.event import Position
+from raftlog.machine.event import Emitted, Position
 from raftlog.machine.method import Method
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, ApplyStopped, StateMachine
+from raftlog.machine.undo import Undo
+from raftlog.server.build_info import runtime
 from raftlog.storage.snapshots import Manifest
+from raftlog.upgrade.log_replay import UNCHECKED, DigestsDiffer, ForeignState, LogReplay, OldCodes
 
 M = TypeVar("M", bound=StateMachine)
 P = ParamSpec("P")
@@ -50,20 +54,20 @@ class ReplayedEntry(NamedTuple):
     commands: Sequence[Command]
     results: Sequence[Result]
     """The results of the entry's commands that have been applied so far."""
+    emitted: Sequence[Emitted] = ()
 
 
 class Past(Generic[M]):
     """A private copy of a state machine at a past moment: a context manager that can only move forward in time.
 
-    The replayed results are verified against the digests that the nodes recorded, unless the replay is meant to
-    differ.
+    The replay is verified against the digests that the nodes recorded, unless it is meant to differ. Commands from
+    before a deployment run under their own code if that is available, and otherwise under the given class.
 
     Example:
         with Archive("/backups/shop").at("yesterday 14:04", Shop) as past:
             print(past.time, past.state.stock)
     """
 
-    applier: Applier
     info: SnapshotInfo
     """The description of the snapshot that the replay started from."""
     membership: MembershipAt
@@ -77,10 +81,13 @@ class Past(Generic[M]):
         *,
         checked: bool = True,
         scratch: Path | None = None,
+        classes: Sequence[type[StateMachine]] = (),
+        old_codes: Callable[[SnapshotInfo], OldCodes | None] = lambda info: None,
     ) -> None:
         """Store the settings; nothing is read before the `with` block.
 
-        The state machine's temporary files go under `scratch`.
+        The state machine's temporary files go under `scratch`. The entries of other code run under one of `classes`,
+        or in the helpers that `old_codes` returns.
         """
         self.history = history
         self._checked = checked
@@ -88,6 +95,9 @@ class Past(Generic[M]):
         self._start = position
         self._find_class = find_class
         self._scratch = scratch
+        self._classes = classes
+        self._old_codes = old_codes
+        self._cleanup = ExitStack()
         self._open_entry: Entry | None = None
         """The entry that is partly applied, or None between entries."""
         self._commands: Sequence[Command] = ()
@@ -102,14 +112,15 @@ class Past(Generic[M]):
 
     def __enter__(self) -> Self:
         """Restore the nearest snapshot, and replay up to the requested position. Raises ArchiveError."""
-        self._folder = tempfile.TemporaryDirectory(
-            prefix="raftlog-", dir=self._scratch, ignore_cleanup_errors=True
+        self._folder = self._cleanup.enter_context(
+            tempfile.TemporaryDirectory(prefix="raftlog-", dir=self._scratch, ignore_cleanup_errors=True)
         )
         try:
             self._restore_nearest()
             self.go_to(self._start)
             if (
                 self._checked
+                and not self._is_deployed
                 and self._changed_code_hint
                 and self.info.sources
                 and self._has_unchecked_commands
@@ -129,16 +140,14 @@ class Past(Generic[M]):
 
     def close(self) -> None:
         """Release the state, and remove its temporary files."""
-        if (applier := vars(self).pop("applier", None)) is not None:
-            if isinstance(applier.machine, KeepsFiles):
-                applier.machine.remove_scratch_files()
-            is_large = (
-                self.info.size > _LARGE_BYTES or applier.applied.index - self._snapshot_index > _LARGE_ENTRIES
-            )
-            del applier
-            if is_large:  # an applier has cycles, and the next state may be as large
-                gc.collect()
-        self._folder.cleanup()
+        with self._cleanup:
+            if (replay := vars(self).pop("_replay", None)) is not None:
+                replay.close()
+                count = replay.applied.index - self._snapshot_index
+                del replay
+                # An applier has cycles, and the next state may be as large.
+                if self.info.size > _LARGE_BYTES or count > _LARGE_ENTRIES:
+                    gc.collect()
 
     # -- for programs
 
@@ -148,9 +157,28 @@ class Past(Generic[M]):
         return cast(M, self.applier.machine)
 
     @property
+    def applier(self) -> Applier:
+        """The whole state. If a helper process runs the code of this moment, this is a copy. Raises ArchiveError."""
+        with self._translating_errors():
+            applier = self._replay.applier
+        for loss in self._replay.losses:
+            self.history.archive.warn_once(f"{self.history.name}: {loss}")
+        return applier
+
+    @property
+    def decoder(self) -> StateMachine:
+        """An instance that decodes commands and results. Unlike `state`, it never waits for a helper's state."""
+        return self._replay.local.machine
+
+    @property
+    def newest_class(self) -> type[StateMachine]:
+        """The newest version of the class of `state`."""
+        return self._replay.local.class_versions.newest
+
+    @property
     def machine_class(self) -> type[StateMachine]:
         """The class whose queries `read` accepts. Before the `with` block, the class that will replay the entries."""
-        if "applier" in vars(self):
+        if "_replay" in vars(self):
             return type(self.state)
         *nearer, first = self.history.base_snapshots(self._start)
         for snapshot in nearer:
@@ -161,7 +189,7 @@ class Past(Generic[M]):
     @property
     def position(self) -> Position:
         """The position of the next command to apply."""
-        return self.applier.position
+        return self._replay.position
 
     @property
     def time(self) -> datetime:
@@ -171,7 +199,7 @@ class Past(Generic[M]):
     @property
     def log_time(self) -> int:
         """The log time of the last applied entry, in microseconds since 1970."""
-        return self.applier.log_time if self._open_entry is None else self._open_entry.log_time
+        return self._replay.log_time
 
     @property
     def cluster(self) -> int:
@@ -218,21 +246,48 @@ class Past(Generic[M]):
     def steps(self, stop: Position) -> Iterator[ReplayedEntry]:
         """Apply all commands before the position `stop`, yielding after each entry. Raises ArchiveError."""
         assert self.position <= stop, f"the past is at {self.position}, and cannot go back to {stop}"
-        try:
-            while (index := self.applier.applied.index + 1) < stop.index:
-                entry = self._open_entry or self._begin_next(stop.index - index)
-                results = self.applier.advance()
-                assert results is not None, "without a deadline an entry is applied to its end"
+        replay = self._replay
+        with self._translating_errors():
+            while (index := replay.applied.index + 1) < stop.index:
+                entry = self._open_entry or self._read_next(stop.index - index)
+                outcome = replay.apply(entry, self._commands)
                 self._finish_entry(entry)
-                yield ReplayedEntry(entry, self._commands, results)
+                yield ReplayedEntry(entry, self._commands, outcome.results, outcome.emitted)
             # The position is inside an entry: apply only the first commands, and leave the entry open.
             if stop.ordinal > self.position.ordinal:
-                entry = self._open_entry or self._begin_next(1)
-                yield ReplayedEntry(entry, self._commands, self.applier.advance_to(stop.ordinal))
-        except ApplyStopped as error:
-            raise ReplayFailed(f"{self.history.name}: {error}{self._changed_code_hint}") from error
+                entry = self._open_entry or self._read_next(1)
+                outcome = replay.apply(entry, self._commands, until=stop.ordinal)
+                yield ReplayedEntry(entry, self._commands, outcome.results, outcome.emitted)
         if self._mismatches:
             raise self._mismatch_error()
+        for doubt in replay.doubts if self._checked else ():
+            hint = f". {self._sources_hint}" if replay.has_stood_in and self._sources_hint else ""
+            self.history.archive.warn_once(f"{self.history.name} may have had another state: {doubt}{hint}")
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
+        name = self.history.name
+        try:
+            yield
+        except DigestsDiffer as error:
+            raise ReplayFailed(
+                f"{name} differs from its state in the cluster: {error}{self._cause}; --unchecked skips this check"
+            ) from error
+        except OldCodeUnusable as error:
+            raise ReplayFailed(f"{name}: the archived code has failed: {error}") from error
+        except (ApplyStopped, SnapshotRefused) as error:
+            if isinstance(error.__cause__, ArchiveError):
+                raise error.__cause__ from None
+            raise ReplayFailed(f"{name}: {error}{self._changed_code_hint}") from error
+
+    def begin_undo(self, undo: Undo) -> None:
+        """Let `undo` record or supply the ids of all further commands."""
+        self._replay.undo = undo
+
+    def foreign_state(self) -> ForeignState | None:
+        """Return the state as other code than the class of `state` has written it, if that is so."""
+        with self._translating_errors():
+            return self._replay.foreign_state()
 
     def take_out(self, commands: Sequence[CommandId]) -> None:
         """Skip these commands during the replay, and stop verifying digests. None may be in a partly applied entry.
@@ -243,22 +298,22 @@ class Past(Generic[M]):
             command.entry != self._open_entry.id for command in commands
         ), "cannot skip a command of a partly applied entry"
         self._skipped, self._checked = commands, self._checked and not commands
+        self._replay.checks_digests_after = 0 if self._checked else UNCHECKED
 
     def cut_short(self) -> None:
         """Finish a partly applied entry without its remaining commands. The replay cannot continue afterwards."""
-        if self._open_entry is not None:
-            self.applier.truncate_entry()
-            self._open_entry = None
+        with self._translating_errors():
+            self._replay.truncate_entry()
+        self._open_entry = None
 
-    def _begin_next(self, left: int) -> Entry:
+    def _read_next(self, left: int) -> Entry:
         if (entry := next(self._entries, None)) is None:
             self._batch = next(self._batches)
             self._entries = iter(self._batch.entries)
-            entry, done = next(self._entries), self.applier.applied.index - self._snapshot_index
+            entry, done = next(self._entries), self._replay.applied.index - self._snapshot_index
             self.history.archive.on_progress(f"replaying {self.history.name}", done, done + left)
-        self.applier.skipped = (*self._batch.skipped, *self._skipped)
+        self._replay.skipped = (*self._batch.skipped, *self._skipped)
         self._open_entry, self._commands = entry, self.history.commands(entry)
-        self.applier.begin(entry, self._commands)
         return entry
 
     def _finish_entry(self, entry: Entry) -> None:
@@ -268,23 +323,33 @@ class Past(Generic[M]):
             self.membership = MembershipAt(entry.index, decode_membership(entry.payload))
         if (checkpoint := self._batch.checkpoint) is None or entry is not self._batch.entries[-1]:
             return
-        if checkpoint.digest == self.applier.digest:
+        if checkpoint.digest == self._replay.outcome.digest:
             self._mismatches, self._last_match = [], entry.index
-        elif self._checked and checkpoint.origin == self.info.origin:
+        elif self._checked and (self._is_deployed or checkpoint.origin == self.info.origin):
             self._mismatches.append(entry.index)
             if len(self._mismatches) >= _MAX_MISMATCHES:
                 raise self._mismatch_error()
 
     def _mismatch_error(self) -> ReplayFailed:
-        cause = (
-            self._changed_code_hint
-            or ". The code is the same, so the state machine is not deterministic, or a package has changed"
-        )
         return ReplayFailed(
             f"{self.history.name} returns different results than it did in the cluster, somewhere in the "
-            f"entries {max(self._last_match, self._snapshot_index) + 1} to {self._mismatches[0]}{cause}; "
+            f"entries {max(self._last_match, self._snapshot_index) + 1} to {self._mismatches[0]}{self._cause}; "
             "--unchecked skips this check"
         )
+
+    @property
+    def _cause(self) -> str:
+        """A sentence, with a leading period, about why the replay differs."""
+        if hint := self._changed_code_hint:
+            return hint
+        if self._is_deployed and (changes := self._replay.changed_surroundings()):
+            return f". The code is the same. {changes}"
+        return ". The code is the same, so the state machine is not deterministic, or a package has changed"
+
+    @property
+    def _is_deployed(self) -> bool:
+        """Whether the log names the code of a user's class. All states then have comparable digests."""
+        return (deployment := self._replay.deployment) is not None and bool(deployment.code.id)
 
     @property
     def _has_unchecked_commands(self) -> bool:
@@ -292,10 +357,21 @@ class Past(Generic[M]):
 
     @property
     def _changed_code_hint(self) -> str:
-        if self.applier.class_versions.code == self.info.origin.code:
+        replay, info = self._replay, self.info
+        if self._is_deployed:
+            has_changed = replay.has_stood_in or replay.is_standing_in or not replay.has_own_state
+        elif info.code:  # the snapshot could not be restored, or precedes the first switch
+            has_changed = replay.own.code.id != info.code
+        else:
+            has_changed = replay.own.class_versions.code != info.origin.code
+        if not has_changed:
             return ""
-        hint = ARCHIVED_CODE_HINT if self.info.sources else f"the nodes ran raftlog {self.info.release}"
+        hint = self._sources_hint or replay.why_standing_in or f"the nodes ran raftlog {info.release}"
         return f". The class has changed since: {hint}"
+
+    @property
+    def _sources_hint(self) -> str:
+        return ARCHIVED_CODE_HINT if self.info.sources and self._old_codes(self.info) is None else ""
 
     # -- the snapshot
 
@@ -310,25 +386,30 @@ class Past(Generic[M]):
         return self._restore(first)
 
     def _restore(self, snapshot: SnapshotFile) -> None:
-        history, folder = self.history, Path(tempfile.mkdtemp(dir=self._folder.name))
+        history, folder = self.history, Path(tempfile.mkdtemp(dir=self._folder))
         info = self.info = history.info(snapshot)
         (folder / "files").mkdir()
         self._snapshot_index, self._batches = snapshot.last, history.batches(snapshot.last + 1, _TO_THE_END)
         versions = None if info.birth is None else info.birth.versions
-        self.applier = Applier(
-            self._find_class(info), group=history.group, versions=versions, folder=folder / "files"
+        old_codes = self._old_codes(info)
+        self._replay = LogReplay(
+            self._find_class(info),
+            group=history.group,
+            versions=versions,
+            folder=folder / "files",
+            classes=self._classes,
+            old_codes=old_codes and self._cleanup.enter_context(old_codes),
+            runtime=runtime(),
         )
+        self._replay.checks_digests_after = 0 if self._checked else UNCHECKED
         if info.birth is not None:
             self.membership = MembershipAt(0, info.birth)
             return
         manifest = history.files.read_manifest(history.files.part_name(history.group, info.parts[0]))
         self.membership = manifest.meta.membership
         try:
-            self.applier.restore(self._stream(manifest, folder))
-        except SnapshotRefused as error:
-            if isinstance(error.__cause__, ArchiveError):
-                raise error.__cause__ from None
-            raise ReplayFailed(f"{history.name}: {error}{self._changed_code_hint}") from error
+            with self._translating_errors():
+                self._replay.restore(partial(self._stream, manifest, folder))
         except (OSError, LocalFailure) as error:
             raise ReplayFailed(
                 f"the state of {history.name} needs space in {folder.parent.parent}: {error}"
@@ -342,6 +423,12 @@ class Past(Generic[M]):
             self.history.archive.on_progress(
                 f"reading a snapshot of {self.history.name}", done, manifest.size
             )
+            if (
+                isinstance(part.checksum, bytes) and (folder / part_name).exists()
+            ):  # an earlier state may use it
+                done += part.length
+                yield SharedFile(folder / part_name, part.length, part.checksum)
+                continue
             name = files.part_name(manifest.group, stored[part_name])
             if not part.matches(content := files.read(name)):
                 raise files.damaged(name, "it does not match its snapshot")

@@ -4,18 +4,19 @@ import asyncio
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 import xxhash
 
 from raftlog import __version__
 from raftlog.admin.backup.format import Header
-from raftlog.admin.backup.splits import fit_to_list, has_lost_keys, turn_into_child
+from raftlog.admin.backup.splits import fit_to_list, has_lost_keys, required_entry, turn_into_child
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
 from raftlog.archive.errors import NotArchived, ReplayFailed
 from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.reading.consistent_cut import ConsistentCut
+from raftlog.archive.reading.past import Past
 from raftlog.core.entry import EntryKind, create_entry
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Micros
@@ -27,10 +28,11 @@ from raftlog.machine.division import NotDivisible
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_listed_machine
 from raftlog.storage.snapshots import SnapshotId
+from raftlog.upgrade.log_replay import ForeignState
 
 
 class _State(NamedTuple):
-    applier: Applier
+    state: Applier | ForeignState
     membership: MembershipAt
 
 
@@ -48,10 +50,10 @@ def write_cut(
     """
     for past in cut.pasts.values():
         past.cut_short()
-    states = {group: _State(past.applier, past.membership) for group, past in cut.pasts.items()}
+    states = {group: _state_of(past, cut.listed) for group, past in cut.pasts.items()}
     states |= {listed.id: _initial_state(listed, classes) for listed in (*cut.empty, *cut.replaced)}
     times = [history.time_at(position) for history, position in cut.unopened.values()]
-    time = max(times + [state.applier.log_time for state in states.values()])
+    time = max(times + [past.log_time for past in cut.pasts.values()])
     cluster = ClusterId(cut.pasts[META_GROUP].cluster)
     header = Header(
         cluster=cluster, taken_at=time, release=__version__, groups=tuple(sorted({*states, *cut.unopened}))
@@ -64,12 +66,20 @@ def write_cut(
                 continue
             with cut.open_at(*cut.unopened[group]) as past:
                 past.cut_short()
-                if past.history.group != group:
-                    _descend(past.applier, cut.listed, group)
-                executor.submit(
-                    asyncio.run, _write(writer, _State(past.applier, past.membership), cut.listed, time)
-                ).result()
+                if past.history.group == group:
+                    state = _state_of(past, cut.listed)
+                else:
+                    state = _State(ancestor := past.applier, past.membership)
+                    _descend(ancestor, cut.listed, group)
+                executor.submit(asyncio.run, _write(writer, state, cut.listed, time)).result()
         writer.commit()
+
+
+def _state_of(past: Past[Any], listed: GroupList) -> _State:
+    """Return a state as its own code has written it, unless the state must be or may have been changed here."""
+    foreign = None if getattr(past.newest_class, "after_undo", "") else past.foreign_state()
+    fits = foreign is not None and foreign.head.at.index >= required_entry(listed, foreign.head.group).index
+    return _State(foreign if foreign is not None and fits else past.applier, past.membership)
 
 
 def _descend(ancestor: Applier, listed: GroupList, group: GroupId) -> None:
@@ -97,27 +107,29 @@ def _initial_state(listed: ListedGroup, classes: Sequence[type[StateMachine]]) -
 
 
 async def _write(writer: BackupWriter, state: _State, listed: GroupList, time: Micros) -> None:
-    applier = state.applier
-    if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
-        applier.apply(
-            create_entry(group=applier.group, at=EntryId(1, 1), kind=EntryKind.NO_OP, log_time=time)
-        )
-    if has_lost_keys(listed, applier.group, applier.seal):
+    if isinstance(applier := state.state, Applier):
+        if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
+            applier.apply(
+                create_entry(group=applier.group, at=EntryId(1, 1), kind=EntryKind.NO_OP, log_time=time)
+            )
+        fit_to_list(applier, listed, time)
+        view = applier.capture()
+        head, pieces = view.head, applier.write_shared(view)
+    else:
+        head, pieces = applier.head, iter(applier.pieces())
+    if has_lost_keys(listed, head.group, head.seal):
         raise NotArchived(
-            f"the archive has only a part of the split of {listed.name_of(applier.group)}: run an archiver, or "
+            f"the archive has only a part of the split of {listed.name_of(head.group)}: run an archiver, or "
             "restore an earlier moment"
         )
-    fit_to_list(applier, listed, time)
-    id = xxhash.xxh3_64_intdigest(
-        msgspec.msgpack.encode((writer.header.cluster, applier.group, applier.digest))
-    )
+    id = xxhash.xxh3_64_intdigest(msgspec.msgpack.encode((writer.header.cluster, head.group, head.digest)))
     with scratch_folder(writer.file) as folder:
         await write_state(
             writer,
-            applier.write_shared(applier.capture()),
-            applier.digest,
+            pieces,
+            head.digest,
             folder=folder,
             id=SnapshotId(id or 1),
-            group=applier.group,
-            meta=SnapshotMeta(applier.applied, state.membership, applier.log_time),
+            group=head.group,
+            meta=SnapshotMeta(head.at, state.membership, head.log_time),
         )

@@ -48,7 +48,7 @@ class ShardedPast(Past[M]):
             self.opened.popitem()[1].close()
 
     @property
-    def applier(self) -> NoReturn:  # type: ignore[override]
+    def _replay(self) -> NoReturn:  # type: ignore[override]
         raise ArchiveError(name_one_shard(self._shards, "each has its own state"))
 
     @cached_property

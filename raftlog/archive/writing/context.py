@@ -22,7 +22,7 @@ from raftlog.archive.files.format import ForgottenRange, SnapshotInfo
 from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.writing.retention import KeepRule, Removal
-from raftlog.core.ids import GroupId, Micros
+from raftlog.core.ids import GroupId, Index, Micros
 
 NODE_ERRORS = (Unreachable, Refused, NoSnapshot, BadResponse)
 """The errors after which an archiver tries another node."""
@@ -39,8 +39,10 @@ class ArchiveSource(StatusSource, SnapshotReader, Protocol):
         """Read a batch of the entries that a node has applied."""
         ...
 
-    async def read_class(self, address: str, group: GroupId) -> RunningClass:
-        """Return the state machine class that a node runs for a group."""
+    async def read_class(
+        self, address: str, group: GroupId, code: bytes = b"", switched_at: Index = 0
+    ) -> RunningClass:
+        """Return the state machine class that a node runs for a group, or the class of a switch."""
         ...
 
     async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveResponse:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import takewhile
+from typing import NamedTuple
 
 import msgspec
 
@@ -15,6 +16,7 @@ from raftlog.archive.files.archive_files import compress
 from raftlog.archive.files.format import FOREVER, Batch, Checkpoint, EntriesFile, GroupMark, folder, numbered
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.integrity import check_entry, check_witnesses
+from raftlog.core.deployment import Code, Switch, record_in
 from raftlog.core.entry import CommandId, Entry
 from raftlog.core.ids import GroupId, Index, Micros
 
@@ -41,6 +43,13 @@ _decode_entries = msgspec.msgpack.Decoder(list[Entry]).decode
 _decode_skipped = msgspec.msgpack.Decoder(tuple[CommandId, ...]).decode
 
 
+class ArchivedSwitch(NamedTuple):
+    """A switch to a user's code, whose sources and snapshot the archive should get."""
+
+    entry: Entry
+    code: Code
+
+
 @dataclass(slots=True)
 class _EntryBuffer:
     """A buffer of consecutive entries that will become one file."""
@@ -49,6 +58,7 @@ class _EntryBuffer:
     batches: list[bytes] = field(default_factory=list)
     size: int = 0
     last: Entry | None = None
+    switches: list[ArchivedSwitch] = field(default_factory=list)
 
 
 class EntryArchiver:
@@ -77,6 +87,8 @@ class EntryArchiver:
         """The uncompressed bytes of entries that this object has archived."""
         self.newest: tuple[str, LogResponse] | None = None
         """The address and the last response of a node that was up to date."""
+        self.switches: list[ArchivedSwitch] = []
+        """The switches that this object has archived, oldest first, until `SnapshotArchiver` removes them."""
         self.removed_since: float | None = None
         """When the archiver learned that the group was removed. `run` then copies the last entries and returns."""
         self.ended_at: Micros = 0
@@ -196,7 +208,9 @@ class EntryArchiver:
         if first > self.index + 1 and not head.ended_at:
             return first
         if not head.current_at or self.index < head.applied:
-            raise Refused(f"{address} knows no leader, so it cannot tell what was acknowledged")
+            raise Refused(
+                f"{address} knows no leader or is a standby, so it cannot tell what was acknowledged"
+            )
         self.complete_until, self.complete_since, self.newest = head.current_at, begun, (address, head)
         if head.leads and begun - self._left_leader >= _LEAVE_LEADER_SECONDS:  # a follower has less to do
             self._source_number, self._left_leader = self._source_number + 1, begun
@@ -311,7 +325,8 @@ class EntryArchiver:
             self.since = file.first_time  # replaces an estimate from group 0's log time
         self._checksum, self._last_size = unwritten.last.checksum, unwritten.last.size
         self.written += unwritten.size
-        unwritten.file, unwritten.batches, unwritten.size = None, [], 0
+        self.switches += unwritten.switches
+        unwritten.file, unwritten.batches, unwritten.size, unwritten.switches = None, [], 0, []
         if len(frames) < SMALL_BYTES:
             self._small_files.append((file, frames))
         else:
@@ -380,5 +395,10 @@ def _append_batch(unwritten: _EntryBuffer, response: LogResponse, entries: list[
     unwritten.batches.append(msgspec.msgpack.encode(Batch(entries, checkpoint, skipped)))
     unwritten.size += len(unwritten.batches[-1])
     unwritten.last = last
+    unwritten.switches += [
+        ArchivedSwitch(entry, record.code)
+        for entry in entries
+        if isinstance(record := record_in(entry), Switch) and record.code.id
+    ]
     file = unwritten.file or EntriesFile(first.index, 0, first.log_time, 0)
     unwritten.file = file._replace(last=last.index, last_time=last.log_time)

@@ -1,7 +1,7 @@
 """`SnapshotArchiver`: copies a snapshot of one group into the archive whenever a snapshot is due."""
 
 from collections.abc import Collection, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 
 import msgspec
 
@@ -10,10 +10,12 @@ from raftlog.admin.values import LogRequest, LogResponse, RunningClass
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.files.archive_files import compress
 from raftlog.archive.files.catalog import GroupCatalog
-from raftlog.archive.files.format import FOREVER, SnapshotFile, SnapshotInfo, folder
+from raftlog.archive.files.format import FOREVER, SnapshotFile, SnapshotInfo, folder, numbers_in
 from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
-from raftlog.archive.writing.entries import EntryArchiver
+from raftlog.archive.writing.entries import ArchivedSwitch, EntryArchiver
+from raftlog.core.deployment import Code
 from raftlog.core.digests import UNKNOWN_ORIGIN
+from raftlog.core.ids import Index
 from raftlog.core.membership import decode_membership
 from raftlog.storage.snapshots import Manifest
 from raftlog.storage.snapshots.manifest import encode_manifest
@@ -26,13 +28,15 @@ _STALL_SECONDS = 30.0
 _FIRST_SNAPSHOT_SECONDS = 20.0
 """How long to wait for a failing node that may have a child's first snapshot. Below `ONCE_SECONDS`."""
 _READ_SECONDS = 2.0
+_CHANGED = "its class has changed"
 
 
 class SnapshotArchiver:
     """Decides when one group needs a new snapshot in the archive, and copies the snapshot from a node.
 
     A snapshot is due at the start, after a gap, when the class or the encryption keys change, after
-    `snapshot_every`, and after `REPLAY_BYTES` of entries.
+    `snapshot_every`, and after `REPLAY_BYTES` of entries. For a deployment, the archive gets the sources and, if a
+    node still has it, the snapshot with which the state crossed. No later moment then needs the earlier code.
 
     Invariant: a snapshot's `SnapshotInfo` is written only after all its parts, each of which this process has
     read back or verified.
@@ -104,7 +108,9 @@ class SnapshotArchiver:
             return "to begin with"
         file, info = self._newest
         if (info.origin, info.command_version) != (response.origin, response.command_version):
-            return "its class has changed"
+            return _CHANGED
+        if entries.switches or response.switched_at > info.switched_at:
+            return _CHANGED
         if info.keys != self._context.files.keys.fingerprint:
             return "for the current keys"
         if self._has_copied and self._context.options.once:
@@ -123,14 +129,11 @@ class SnapshotArchiver:
         """
         assert self._entries.newest is not None, "no snapshot is due before a node has responded"
         (address, response), written, context = self._entries.newest, self._entries.written, self._context
-        running = await context.nodes.read_class(address, self._group)
-        if running.sources_id:
-            if keys := context.files.keys.fingerprint:
-                running = msgspec.structs.replace(running, sources_id=f"{keys}/{running.sources_id}")
-            sources = msgspec.msgpack.encode({source.name: source.content for source in running.sources})
-            await self._write(context.files.code_name(running.sources_id), sources)
+        running, switches = await self._copy_class(address), self._entries.switches
         if await self._has_all_entries(response):
             file = SnapshotFile(0, 0, 0)
+            if switches and switches[0].entry.index == 1:
+                running = await self._copy_class(address, switches[0].code, 1)
             info = msgspec.structs.replace(
                 self._info(running, response, (), 0), birth=decode_membership(response.birth)
             )
@@ -138,8 +141,18 @@ class SnapshotArchiver:
                 # An earlier archiver may have encrypted the first entries for other keys. Unknown keys make
                 # a full snapshot due, after which the latest moment needs the current keys only.
                 info = msgspec.structs.replace(info, keys="")
+            if (
+                running.switched_at > 1
+            ):  # earlier entries may have been replayed by other code, so a snapshot is due
+                info = msgspec.structs.replace(info, switched_at=0)
         elif (first := await self._copy_first_snapshot(running, response)) is not None:
             file, info = first
+        elif switches:
+            crossed = await self._copy_switch(switches[0], response)
+            if crossed is None:
+                del switches[0]
+                return
+            file, info = crossed
         else:
             manifest, parts = await self._copy_snapshot(address)
             file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, response.current_at)
@@ -148,7 +161,59 @@ class SnapshotArchiver:
         self._has_copied = True
         self._newest = file if file.last else file._replace(taken=response.current_at), info
         self._written = written
+        if switches and switches[0].entry.index == info.switched_at:
+            del switches[0]
         context.on_event(f"{running.name}: a snapshot at entry {file.last}, {info.size:,} bytes ({reason})")
+
+    async def _copy_class(
+        self, address: str, code: Code | None = None, switched_at: Index = 0
+    ) -> RunningClass:
+        """Archive the sources of the class that a node runs, or of a switch's code, and return the class."""
+        context, encoded = self._context, b"" if code is None else msgspec.msgpack.encode(code)
+        running = await context.nodes.read_class(address, self._group, encoded, switched_at)
+        if running.sources_id:
+            if keys := context.files.keys.fingerprint:
+                running = msgspec.structs.replace(running, sources_id=f"{keys}/{running.sources_id}")
+            sources = msgspec.msgpack.encode({source.name: source.content for source in running.sources})
+            await self._write(context.files.code_name(running.sources_id), sources)
+        return running
+
+    async def _copy_switch(
+        self, switch: ArchivedSwitch, response: LogResponse
+    ) -> tuple[SnapshotFile, SnapshotInfo] | None:
+        """Copy the sources of a switch's code, and the snapshot that precedes the switch if that is useful.
+
+        Return None if no responding node has that snapshot.
+        """
+        context, entries, entry = self._context, self._entries, switch.entry
+        answers: dict[str, RunningClass] = {}
+        is_useful = (
+            max(numbers_in(self.newest_name)[:1], default=0) < entry.index - 1
+            and entries.run_start <= entry.index
+            and not entry.begins_history
+        )
+        for address in (addresses := context.sources(self._group)):
+            try:
+                answers[address] = await self._copy_class(address, switch.code, entry.index)
+            except NODE_ERRORS:
+                if not answers and address == addresses[-1]:
+                    raise
+            if any(each.sources_id and (each.snapshot or not is_useful) for each in answers.values()):
+                break
+        running = max(answers.values(), key=lambda each: bool(each.sources_id))
+        for address, answer in answers.items():
+            if not (is_useful and answer.snapshot):
+                continue
+            with suppress(*NODE_ERRORS):  # a current snapshot is due instead
+                cluster = context.files.identity.cluster_id
+                manifest = verify_manifest(answer.snapshot, address, cluster, self._group, entry.index - 1)
+                file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, entry.log_time)
+                if any(time_range.covers_snapshot(entries.name, file) for time_range in context.forgotten):
+                    return None
+                info = self._info(running, response, await self._copy_parts(address, manifest), manifest.size)
+                version = manifest.meta.membership.membership.versions.command_version
+                return file, msgspec.structs.replace(info, command_version=version)
+        return None
 
     async def _has_all_entries(self, response: LogResponse) -> bool:
         """Return whether the archive has the group's log from the first entry on, and the class has never changed."""
@@ -186,6 +251,10 @@ class SnapshotArchiver:
                     return None
                 async with aclosing(fetch_parts(context.nodes, address, manifest)) as parts:
                     head, _ = await read_head(address, group, parts)
+                if (deployment := head.deployment) is not None and deployment.code.id:
+                    running = await self._copy_class(address, deployment.code, deployment.since)
+                elif deployment is None:
+                    running = msgspec.structs.replace(running, switched_at=0)
                 info = self._info(running, response, await self._copy_parts(address, manifest), manifest.size)
             except NODE_ERRORS as error:
                 failure = error
@@ -291,6 +360,8 @@ class SnapshotArchiver:
             keys=self._context.files.keys.fingerprint,
             previous=self.newest_name,
             shards=running.shards,
+            code=running.code,
+            switched_at=running.switched_at,
         )
 
     async def _publish(self, file: SnapshotFile, info: SnapshotInfo) -> SnapshotInfo:

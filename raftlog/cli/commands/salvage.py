@@ -30,6 +30,7 @@ from raftlog.cli.terminal import bytes_bar, print_note, progress, read_reporter
 from raftlog.core.ids import NOTHING
 from raftlog.machine.naming import group_label
 from raftlog.server import Address
+from raftlog.server.build_info import runtime
 from raftlog.storage import LocalDisk
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.tls import TlsFiles
@@ -263,6 +264,7 @@ async def _write_backup(
                 accept_loss=[name.lower() for name in accept_loss],
                 clock=SystemClock(),
                 replace=replace,
+                runtime=runtime(),
                 on_entry=lambda index: bar.update(task, completed=index),
                 on_warning=print_note,
                 failpoints=failpoints_from_environment(),
