@@ -348,11 +348,7 @@ class OperatorService:
         Callers that copy the snapshot pass either argument, and get an export from a replica that must keep its log.
         """
         node = self._node(group)
-        if node.stands_by(group):
-            reason = (
-                f"it takes no snapshot of group {group}, because its code is not in force: use another node"
-            )
-            raise CallRefused(Code.FAILED_PRECONDITION, reason)
+        _check_code(node, group)
         if linearizable and not covers:
             await _catch_up(node, group)
         accepts_export = linearizable or bool(covers)
@@ -402,6 +398,7 @@ class OperatorService:
             return CheckpointProgress(lost="its state is being replaced")
         if (manifest := schedule.hold_checkpoint(id)) is not None:
             return CheckpointProgress(manifest=encode_manifest(manifest))
+        _check_code(node, group)
         _check_replay(node, group)
         if replica.apply_queue.stopped:
             raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
@@ -516,6 +513,13 @@ async def _read_export(node: Node, group: GroupId, request: SnapshotRequest) -> 
             snapshots.record_sent(export, node.clock.monotonic())
             return await snapshots.piece(export, request.part, request.offset, request.length)
     return None
+
+
+def _check_code(node: Node, group: GroupId) -> None:
+    """Raise `CallRefused` if the replica is a standby, which has no state of its own to write."""
+    if node.stands_by(group):
+        reason = f"it takes no snapshot of group {group}, because its code is not in force: use another node"
+        raise CallRefused(Code.FAILED_PRECONDITION, reason)
 
 
 def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -> None:

@@ -245,7 +245,7 @@ class LogReplay:
                     f"{self._standing_in}, and leaves another state than the log records. The two may differ only in "
                     "added or removed attributes"
                 ] = None
-                self._doubts_to_mark.pop(self._doubt or "", None)
+                self._doubts_to_mark.pop(self._find_doubt(), None)
                 step.checks_digests_after = UNCHECKED
         if is_no_op:
             self._follow_no_op(entry, outcome)

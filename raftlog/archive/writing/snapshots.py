@@ -148,7 +148,7 @@ class SnapshotArchiver:
         elif (first := await self._copy_first_snapshot(running, response)) is not None:
             file, info = first
         elif switches:
-            crossed = await self._copy_switch(switches[0], response)
+            crossed = await self._copy_switch(switches[0], address, response)
             if crossed is None:
                 del switches[0]
                 return
@@ -179,7 +179,7 @@ class SnapshotArchiver:
         return running
 
     async def _copy_switch(
-        self, switch: ArchivedSwitch, response: LogResponse
+        self, switch: ArchivedSwitch, source: str, response: LogResponse
     ) -> tuple[SnapshotFile, SnapshotInfo] | None:
         """Copy the sources of a switch's code, and the snapshot that precedes the switch if that is useful.
 
@@ -192,7 +192,7 @@ class SnapshotArchiver:
             and entries.run_start <= entry.index
             and not entry.begins_history
         )
-        for address in (addresses := context.sources(self._group)):
+        for address in (addresses := list(dict.fromkeys((source, *context.sources(self._group))))):
             try:
                 answers[address] = await self._copy_class(address, switch.code, entry.index)
             except NODE_ERRORS:
