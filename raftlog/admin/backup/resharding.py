@@ -25,6 +25,7 @@ from raftlog.core.split import Attempt, BuiltChildren, Split, public_name, repla
 from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import ChildState, Division
+from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.division import NotDivisible, why_not_divisible
 from raftlog.machine.naming import default_name, spec_of_class
 from raftlog.machine.saving.shared_file import SharedFile
@@ -199,11 +200,19 @@ def _divide_next(
 
 def _divide(name: str, parent: Applier, pieces: list[bytes], split: Split) -> Iterator[ChildState]:
     try:
+        # The restored nodes check only the children, which this class has written.
+        deployment = StreamReader(pieces).head().deployment
+        if deployment is not None and not parent.may_run(deployment.code):
+            Takeover(parent, accepts_loss=False).restore(pieces)
         for child in Division(split.children_of(parent.group), split.shards).of_snapshot(parent, pieces):
             Applier(parent.class_versions.make, group=child.group).restore(
                 child.pieces
             )  # fail now, not on the nodes
             yield child
+    except StateLost as loss:
+        raise BackupRefused(
+            f"{name} cannot be divided by this class, because {loss}: use the code from the time of the backup"
+        ) from loss
     except Exception as error:
         reason = str(error) if isinstance(error, NotDivisible) else describe_error(error)
         raise BackupRefused(f"{name} cannot be divided: {reason}") from error

@@ -1,0 +1,81 @@
+"""A backup may be divided by other code than the code that wrote it, unless that would change a value."""
+
+import asyncio
+from pathlib import Path
+from typing import Annotated
+
+import pytest
+
+from raftlog import ByKey, Machine, command
+from raftlog.admin.backup.format import BackupRefused, Header
+from raftlog.admin.backup.reader import BackupContents, check_backup
+from raftlog.admin.backup.resharding import multiply_shards
+from raftlog.admin.backup.writer import BackupWriter, write_state
+from raftlog.core.deployment import Code, Switch, encode_record
+from raftlog.core.entry import EntryKind, create_entry
+from raftlog.core.ids import META_GROUP, ClusterId, EntryId, NodeId
+from raftlog.core.membership import Member, Membership, MembershipAt
+from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.machine.applying.applier import Applier
+from raftlog.storage.snapshots import SnapshotId
+
+OLD_CODE = Code("balances:Balances", "0123456789abcdef", logic=1)
+
+
+class Balances(Machine):
+    cents: Annotated[dict[str, int], ByKey]
+
+    def __init__(self) -> None:
+        self.cents = {}
+
+    @command(shard_by="user")
+    def add(self, user: str, cents: int) -> None:
+        self.cents[user] = self.cents.get(user, 0) + cents
+
+
+class Rounding(Machine):
+    name = "Balances"
+    cents: Annotated[dict[str, float], ByKey]
+
+    def __init__(self) -> None:
+        self.cents = {}
+
+    @command(shard_by="user")
+    def add(self, user: str, cents: int) -> None:
+        self.cents[user] = self.cents.get(user, 0) + cents
+
+
+async def divide(folder: Path, machine: type[Machine]) -> BackupContents:
+    """Write a backup of `OLD_CODE`, and divide it with a class."""
+    applier, switch = Applier(Balances, code=OLD_CODE), encode_record(Switch(None, (), OLD_CODE))
+    applier.apply(
+        create_entry(group=META_GROUP, at=EntryId(1, 1), kind=EntryKind.NO_OP, log_time=1, payload=switch)
+    )
+    applier.machine.add("ada", 2**53 + 1)
+    node = Member(NodeId(1), "n1", "n1:1", "n1:2")
+    membership = MembershipAt(0, Membership(voters=(node.id,), members=(node,), versions=applier.versions))
+    header = Header(cluster=ClusterId(1), taken_at=1, release="0", groups=(META_GROUP,))
+    with BackupWriter(file := folder / "old", header) as writer:
+        pieces, meta = applier.write(applier.capture()), SnapshotMeta(applier.applied, membership, 1)
+        await write_state(
+            writer,
+            pieces,
+            applier.digest,
+            folder=folder / "parts",
+            id=SnapshotId(1),
+            group=META_GROUP,
+            meta=meta,
+        )
+        writer.commit()
+    return await multiply_shards(
+        file, check_backup(file), folder / "new", {"balances": 2}, classes={"balances": machine}
+    )
+
+
+def test_other_code_divides_a_state_that_it_keeps(tmp_path) -> None:
+    assert len(asyncio.run(divide(tmp_path, Balances)).listed.groups_of("balances")) == 2
+
+
+def test_other_code_must_not_change_a_value(tmp_path) -> None:
+    with pytest.raises(BackupRefused, match=r"Balances.cents\[...\] would change from 9007199254740993"):
+        asyncio.run(divide(tmp_path, Rounding))
