@@ -23,26 +23,26 @@ OLD_CODE = Code("balances:Balances", "0123456789abcdef", logic=1)
 
 
 class Balances(Machine):
-    cents: Annotated[dict[str, int], ByKey]
+    cents: Annotated[dict[str, list[int]], ByKey]
 
     def __init__(self) -> None:
         self.cents = {}
 
     @command(shard_by="user")
     def add(self, user: str, cents: int) -> None:
-        self.cents[user] = self.cents.get(user, 0) + cents
+        self.cents.setdefault(user, []).append(cents)
 
 
-class Rounding(Machine):
+class Distinct(Machine):
     name = "Balances"
-    cents: Annotated[dict[str, float], ByKey]
+    cents: Annotated[dict[str, set[int]], ByKey]
 
     def __init__(self) -> None:
         self.cents = {}
 
     @command(shard_by="user")
     def add(self, user: str, cents: int) -> None:
-        self.cents[user] = self.cents.get(user, 0) + cents
+        self.cents.setdefault(user, set()).add(cents)
 
 
 async def divide(folder: Path, machine: type[Machine]) -> BackupContents:
@@ -51,7 +51,7 @@ async def divide(folder: Path, machine: type[Machine]) -> BackupContents:
     applier.apply(
         create_entry(group=META_GROUP, at=EntryId(1, 1), kind=EntryKind.NO_OP, log_time=1, payload=switch)
     )
-    applier.machine.add("ada", 2**53 + 1)
+    applier.machine.cents = {"ada": [5, 5]}
     node = Member(NodeId(1), "n1", "n1:1", "n1:2")
     membership = MembershipAt(0, Membership(voters=(node.id,), members=(node,), versions=applier.versions))
     header = Header(cluster=ClusterId(1), taken_at=1, release="0", groups=(META_GROUP,))
@@ -77,5 +77,5 @@ def test_other_code_divides_a_state_that_it_keeps(tmp_path) -> None:
 
 
 def test_other_code_must_not_change_a_value(tmp_path) -> None:
-    with pytest.raises(BackupRefused, match=r"Balances.cents\[...\] would change from 9007199254740993"):
-        asyncio.run(divide(tmp_path, Rounding))
+    with pytest.raises(BackupRefused, match=r"Balances.cents\[...\] would keep only 1 of its 2 items"):
+        asyncio.run(divide(tmp_path, Distinct))
