@@ -427,12 +427,12 @@ def _replay(
         except DigestsDiffer as error:
             report(str(error))
             outcome = replay.apply(entry)
+        mismatch = None
         try:
-            mismatch = expected and expected.compare(
-                entry, outcome.results, outcome.digest, outcome.attributes, {}
-            )
+            if expected is not None:
+                mismatch = expected.compare(entry, outcome.results, outcome.digest, outcome.attributes, {})
         except OtherHistory:
-            expected = mismatch = None
+            expected = None
         if mismatch is not None:
             report(mismatch.text)
         elif expected is not None and expected.state_equal_at == entry.index:
