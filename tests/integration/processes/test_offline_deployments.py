@@ -76,11 +76,11 @@ def environment(code: Path) -> dict[str, str]:
     return {"PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
 
 
-def run(code: Path, *words: str | Path) -> subprocess.CompletedProcess[str]:
+def run(code: Path, *words: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run a command in a process of its own, which imports the class from `code`."""
     return subprocess.run(
         [sys.executable, "-m", "raftlog", *map(str, words)],
-        env={**os.environ, **environment(code)},
+        env={**os.environ, **environment(code), **variables},
         capture_output=True,
         text=True,
         timeout=4 * TIMEOUT,
@@ -198,7 +198,7 @@ def test_a_backup_starts_with_other_code(history, tmp_path) -> None:
             assert client.call(Points.add, 1) == TOTALS[1] + 10
 
 
-def test_backups_and_archives_avoid_a_standby_and_a_restore_notices_a_missing_variable(tmp_path) -> None:
+def test_all_tools_cope_with_a_standby_and_a_replay_notices_a_missing_variable(tmp_path) -> None:
     old, new, place = with_rate(tmp_path, 1), with_rate(tmp_path, 10), tmp_path / "archive"
     with ExitStack() as stack:
         runner, other = (
@@ -227,6 +227,10 @@ def test_backups_and_archives_avoid_a_standby_and_a_restore_notices_a_missing_va
         assert "n1" in succeed("backup", standby, "--to", tmp_path / "backup")
         succeed("archive", standby, "--to", place, "--once")
     assert total_in(tmp_path / "backup") == 7
+    salvage = "salvage", tmp_path / "n2", "--machine", "points:Points", "--to", tmp_path / "salvaged"
+    done = run(new, *salvage, POINTS_BONUS="5")
+    assert (done.returncode, "another state" in done.stderr) == (0, False), done
+    assert total_in(tmp_path / "salvaged") == 7
     # A mark of the leader's may have followed the command by chance, and turns the warning into an error.
     done = run(old, "at", "latest", "--in", place, "call", "read")
     assert "Changed since: the environment variable POINTS_BONUS" in done.stderr, done
