@@ -191,6 +191,8 @@ class CodeNotice(msgspec.Struct, frozen=True):
     """The receiver's stage, as far as the leader knows."""
     is_served: bool = True
     """False if the leader's own code is not in force. Every follower then reports."""
+    listed: tuple[Index, int] = 0, 0
+    """In group 0: an index that the leader has applied, and the number of changes of the group list by then."""
 
 
 class CodeStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -658,6 +658,10 @@ class Replica:
             self._reads.answer_up_to(self.applied)
             if self.raft.state.disk.room is not None or self.raft.state.disk.stalled(now):
                 self._reads.reject_beyond(self.raft.state.log.durable, self._errors.lags_behind())
+        elif self._reads and (index := self.deployer.knows_cluster_to):
+            # These are the node's own reads. No client's query runs until the own state has come that far.
+            self.apply_queue.max_applied = max(self.apply_queue.max_applied, index)
+            self._reads.answer_up_to(index)
         return has_applied
 
     def _step_down(self, now: Micros) -> None:

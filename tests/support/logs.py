@@ -31,6 +31,10 @@ class Log:
         payload = encode_commands(commands) if kind is EntryKind.COMMANDS else b""
         return self._seal(kind, payload, term, step)
 
+    def no_op(self, payload: bytes) -> Entry:
+        """Append and return a no-op, such as a mark or a switch."""
+        return self._seal(EntryKind.NO_OP, payload, 1, 10)
+
     def rise(self, *, level: int = LEVEL, version: int = 1, term: int = 1) -> Entry:
         """Append and return a membership entry that sets the group's feature level and state machine version."""
         membership = Membership(versions=Versions(level, version))

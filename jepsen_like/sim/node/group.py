@@ -71,9 +71,10 @@ class SimGroup:
         """Make this new group a child, whose log continues after its parent's seal."""
         seal = split.seal_of(parent.id)
         assert seal is not None, f"{split} has not started the children of group {parent.id}"
-        assert self.listed is not None and self.listed.birth is not None, f"group {self.id} is no child"
+        birth = self.listed and self.listed.birth
+        assert birth is not None, f"group {self.id} is no child"
         self.parent, parent.split = parent, split
-        parent._born_with.add(self.listed.birth.digest)
+        parent._born_with.add(birth.digest)
         self.checker.log.inherit(parent.checker.log, seal)
         self.machines.used |= parent.machines.used
         self.machines.edited = parent.machines.edited

@@ -70,11 +70,13 @@ async def recover(world: World, workload: ClientWorkload) -> None:
     await _wait_for_skipped_commands(world, hosts, [META_GROUP])
     members = await _complete_changes(world, hosts)
     await _check_leader(world, members)
+    await _check_deployments_end(world, members)
     # Wait out slow snapshot transfers first, so that they do not count against the probe calls' deadline.
     for group in await _wait_for_groups(world, members):
         await _check_states_replaced(world, world.members(members, group), group)
         await _check_majority(world, hosts if group else members, group)
         await world.wait_until(_long_timeout(world), partial(_no_host_is_fetching, members, group))
+    await _check_deployments_end(world, members)
     # Every member must now serve clients and converge to the same state.
     await _check_handlers(world, members)
     await _check_calls(world, workload, members)
@@ -310,6 +312,23 @@ async def _check_states_replaced(world: World, hosts: Sequence[Host], group: Gro
             "liveness",
             f"a node still needs a snapshot after {timeout / 1e6} s: {describe_hosts(hosts, group)}",
         )
+
+
+async def _check_deployments_end(world: World, members: Sequence[Host]) -> None:
+    """Check that the one code with which all hosts have started comes into force in each of their groups (U4)."""
+
+    def standbys() -> Iterator[str]:
+        for host in members:
+            for group in () if host.node is None else host.node.groups():
+                if (
+                    host.node is not None
+                    and (deployer := host.node.replica(group).deployer).standby is not None
+                ):
+                    yield f"{host.name} stands by in group {group}: {deployer.status} {deployer.problem}"
+
+    if any(standbys()):  # a rehearsal, a crossing and a fetch
+        timeout = _long_timeout(world) + 3 * SNAPSHOT_STEPS * max(world.plan.snapshot.takes)
+        await _expect(world, "U4", timeout, standbys)
 
 
 def _needs_state(host: Host, group: GroupId) -> bool:

@@ -83,6 +83,7 @@ class Deployer:
         self._reports: dict[NodeId, tuple[CodeReport, Micros]] = {}
         self._notified: dict[NodeId, CodeNotice] = {}
         self._notify_at: Micros = 0
+        self._listed: tuple[Index, int] = 0, 0
         self._prepare_first_switch(recovered)
 
     def _prepare_first_switch(self, recovered: Recovered) -> None:
@@ -190,6 +191,18 @@ class Deployer:
         is_following = standby is not None and not standby.why_no_state and self._raft.leads
         index = self._replica.applied if is_following else min(state.committed, state.log.durable)
         return has_heard and state.log.term_at(index) == state.term
+
+    @property
+    def knows_cluster_to(self) -> Index:
+        """The index up to which a follower that stands by in group 0 knows the members and the group list.
+
+        The node's other groups depend on those, and read group 0 before they change.
+        """
+        if self.standby is None or self._notice is None or self._state.group != META_GROUP:
+            return 0
+        index, changes = self._notice.listed
+        has_list = self._applier.group_list.changes >= changes
+        return max(self._replica.applied, min(index, self._state.committed) if has_list else 0)
 
     @property
     def stage(self) -> Stage:
@@ -348,7 +361,11 @@ class Deployer:
             standby.crossing = crossing
             standby.may_prepare = not (self._is_outdated or self.is_unchecked or is_behind)
             standby.wake()
-            self._request_snapshot(standby.wanted_snapshot, crossing)
+            # A leader that stands by takes no snapshots.
+            if standby.why_no_state or self._notice is None or self._notice.is_served:
+                self._request_snapshot(standby.wanted_snapshot, crossing)
+            else:
+                state.fence.cancel_request()
         elif (index := self._replica.replay.snapshot_that_helps(self._leaders_deployment)) > 0:
             self._request_snapshot(index, None)
         self._prepare_switch(crossing)
@@ -467,10 +484,9 @@ class Deployer:
         reports[state.node] = self._own_report()
         state.promotable_standbys = self._promotable_standbys(reports) if len(reports) > 1 else frozenset()
         # The leader decides only once it knows the code in force at the end of its log.
-        has_no_state = standby is not None and bool(standby.why_no_state)
-        applied = self._replica.applied
+        applied = self._replica.applied if standby is None else standby.known_to
         is_current = state.log.term_at(applied) == state.term and applied >= switching.switch_index
-        if has_no_state or switching.crossing is not None or (is_current and not self._queue.awaits_state):
+        if switching.crossing is not None or (is_current and not self._queue.awaits_state):
             if state.committed >= switching.switch_index and (standby is None or self.deployment is not None):
                 switching.run(self.deployment, reports, now)
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
@@ -516,13 +532,21 @@ class Deployer:
         is_due = now >= self._notify_at
         if is_due:
             self._notify_at = now + state.settings.election_timeout // _REPEATS_PER_TIMEOUT
+            if state.group == META_GROUP and not (self.standby and self.standby.why_no_state):
+                self._listed = self._replica.applied, self._applier.group_list.changes
         waiting = [
             node for node, each in reports.items() if each.stage is not Stage.RUNS and node != state.node
         ]
         for peer in state.peers if is_standby else waiting:
             stage = reports[peer].stage if peer in reports else Stage.RUNS
             notice = CodeNotice(
-                state.group, state.term, self.deployment, switching.crossing, stage, not is_standby
+                state.group,
+                state.term,
+                self.deployment,
+                switching.crossing,
+                stage,
+                not is_standby,
+                self._listed,
             )
             if is_due or notice != self._notified.get(peer):
                 self._context.send(notice, peer)

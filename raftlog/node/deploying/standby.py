@@ -28,6 +28,7 @@ _MAX_ATTEMPTS: Final = 3
 """How often a helper is started before the node waits for a peer's state instead."""
 _MAX_CATCH_UP_ROUNDS: Final = 10
 """The batches after which a helper that cannot keep up with the load counts as caught up. A crossing waits for it."""
+_SEARCH_BYTES: Final = 1 << 20
 _STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
 _MANUAL: Final = "`raftlog docs class-upgrades`"
 
@@ -93,6 +94,7 @@ class Standby:
         self._replay: _Replay | None = None
         self._tried: Code | None = None
         self._own_turn_after: Index = 0
+        self._searched_to: Index = 0
         self._busy_since: Micros | None = None
         self._crossed_state: RestoredState | None = None
         self._looked_at: EntryId | None = None
@@ -216,7 +218,7 @@ class Standby:
                 return None
             began = self._now
             if has_entries := bool(entries := self._queue.take_entries()):
-                await self._apply(replay, entries)
+                await self._apply_up_to_own_turn(replay, entries)
             rounds += replay.index >= self._queue.target_index or self._now - began < self._heartbeat
             if (
                 self._is_asked_to_cross
@@ -265,6 +267,20 @@ class Standby:
             self._base,
             None if is_unchecked else self._replica.replay.expected_after(self._base_index),
         )
+
+    async def _apply_up_to_own_turn(self, replay: _Replay, entries: Sequence[Entry]) -> None:
+        """Stop before a switch to the node's own code, which the helper may run too if only settings differ."""
+        for position, entry in enumerate(entries):
+            is_later = entry.index > max(self._own_turn_after, self._base_index + 1)
+            if (
+                is_later
+                and isinstance(switch := record_in(entry), Switch)
+                and self._applier.may_run(switch.code)
+            ):
+                await self._apply(replay, entries[:position])
+                replay.next_code = replay.next_code or switch.code
+                return
+        await self._apply(replay, entries)
 
     async def _apply(self, replay: _Replay, entries: Sequence[Entry]) -> None:
         """Pass entries to the helper, check their outcome, and publish their events."""
@@ -323,6 +339,7 @@ class Standby:
 
     async def _wait_without_state(self) -> None:
         """Wait until the node's own class can take over. A fetched snapshot ends this standby, and starts another."""
+        self._searched_to = max(self._searched_to, self._base_index)
         self.why_no_state = self.why_no_state or "the node has never had that code"
         self._context.schedule_full_run()
         while not await self._take_own_turn():
@@ -332,10 +349,31 @@ class Standby:
                 await self._cross(crossing, None)
             elif self._is_asked_to_cross and crossing is not None and crossing.is_orphaned:
                 await self._cross_without_old_code(crossing)
+            elif self._replica.raft.leads and self._searched_to < self._searchable:
+                await self._search_for_switches()
             elif self._should_rehearse and base is not None and has_current_base:
                 await self._rehearse(self._context.wal.snapshots.stream(base))
             else:
                 await self._wait()
+
+    @property
+    def _searchable(self) -> Index:
+        return min(self._state.committed, self._state.log.durable)
+
+    @property
+    def known_to(self) -> Index:
+        """The index up to which `deployment` includes all switches."""
+        return self._searched_to if self.why_no_state else self._queue.applied
+
+    async def _search_for_switches(self) -> None:
+        """Learn the code in force from the next entries, since a leader without a state has nobody to ask."""
+        first, group = self._searched_to + 1, self._applier.group
+        for entry in await self._context.wal.read(group, first, self._searchable, max_bytes=_SEARCH_BYTES):
+            if isinstance(switch := record_in(entry), Switch) and entry.index > self._since:
+                number = 1 if self.deployment is None else self.deployment.number + 1
+                self.learn(Deployment(switch.code, entry.index, entry.log_time, switch.surroundings, number))
+            self._searched_to = entry.index
+        self._context.schedule_full_run()
 
     @property
     def wanted_snapshot(self) -> Index:

@@ -275,6 +275,27 @@ def test_after_a_failed_migration_commands_have_their_limit_again() -> None:
     assert applier.machine.rows() == ["twice", "twice"]
 
 
+@pytest.mark.parametrize("fails_in", ["migrate", "script"])
+def test_migrate_and_the_scripts_are_one_transaction(fails_in: str) -> None:
+    class Emptied(Plain, predecessor=Plain):
+        name = "Plain"
+        migrations = (
+            *Plain.migrations,
+            "create table more (x);" + "drop table missing" * (fails_in == "script"),
+        )
+
+        def migrate(self, old: Plain) -> None:
+            self.db.execute("delete from rows")
+            if fails_in == "migrate":
+                raise ValueError("after deleting")
+
+    log, applier = Log(), Applier(Emptied, versions=Versions(LEVEL, 1))
+    feed(applier, [log.entry(sessionless(encode_call(Plain.add, "kept"))), log.rise(version=2)])
+    assert applier.failed_migration is not None
+    assert applier.machine.rows() == ["kept"]
+    assert not applier.machine.db.execute("select 1 from sqlite_master where name = 'more'").fetchall()
+
+
 class Long(Plain):
     name = "Long"
 

@@ -247,3 +247,26 @@ def test_a_node_without_an_attribute_that_was_added_restores_the_others_snapshot
     earlier = Applier(KeyValue)
     earlier.restore(later.write(later.capture()))
     assert earlier.machine.get("egg").value == b"1"
+
+
+class Consuming(Shop, predecessor=OldShop):
+    name = "Shop"
+
+    def migrate(self, old: OldShop) -> None:
+        old.stock.clear()
+        raise ValueError("after emptying the old state")
+
+
+class Unsavable(Shop, predecessor=OldShop):
+    name = "Shop"
+
+    def migrate(self, old: OldShop) -> None:
+        self.stock = {"egg": object()}
+
+
+@pytest.mark.parametrize("machine", [Consuming, Unsavable])
+def test_a_migration_that_fails_leaves_the_old_state_whole(machine):
+    log, applier = Log(), Applier(machine, versions=Versions(LEVEL, 1))
+    feed(applier, [log.entry(sessionless(ADD)), log.rise(version=2)])
+    assert applier.failed_migration is not None
+    assert (type(applier.machine), applier.machine.stock) == (OldShop, ["egg"])

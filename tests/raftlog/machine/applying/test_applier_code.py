@@ -1,0 +1,58 @@
+"""The applier runs an entry only under the code that the log names, and only on a state with the log's digests."""
+
+import pytest
+
+from raftlog.core.deployment import MARK, Record, Switch, encode_record
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
+from raftlog.machine.calls import encode_call
+from tests.raftlog.node.deploying.support import ENVIRONMENT, Dearer, Till
+from tests.support.codes import code_named
+from tests.support.logs import Log, feed, sessionless
+
+OLD, NEW = code_named("Till"), code_named("Dearer")
+PAY = sessionless(encode_call(Till.pay))
+
+
+def switch(log: Log, code, marked=None):
+    return log.no_op(encode_record(Switch(marked, (), code)))
+
+
+def snapshot(applier: Applier) -> list[bytes]:
+    return list(applier.write(applier.capture()))
+
+
+def test_the_state_reaches_other_code_only_as_a_snapshot_right_before_a_switch():
+    log, old, new = Log(), Applier(Till, code=OLD), Applier(Dearer, code=NEW)
+    feed(old, [switch(log, OLD), log.entry(PAY)])
+    too_early = snapshot(old)
+    feed(old, [log.entry(PAY), log.no_op(MARK)])
+    switch(log, NEW, old.marked)
+    log.entry(PAY)
+
+    with pytest.raises(OtherCode):
+        new.apply(log.entries[0])
+    new.restore(too_early)
+    with pytest.raises(OtherCode):
+        new.apply(log.entries[2])
+    with pytest.raises(OtherCode) as refusal:
+        old.apply(log.entries[4])
+    assert refusal.value.needed == NEW
+
+    new.restore(snapshot(old))
+    feed(new, log.entries[4:])
+    assert new.machine.fees == [1, 1, 2]
+
+
+def test_a_record_stops_a_replay_whose_state_differs(monkeypatch):
+    log, lived, replayed = Log(), Applier(Till, code=OLD), Applier(Till, code=OLD)
+    feed(lived, [switch(log, OLD), log.entry(PAY), log.no_op(MARK)])
+    record = log.no_op(encode_record(Record(lived.marked, ())))
+    lived.apply(record)
+    monkeypatch.setitem(ENVIRONMENT, "tax", 7)
+    feed(replayed, log.entries[:-1])
+    assert replayed.digest == lived.marked.results, "no result shows the difference"
+    with pytest.raises(ReplayDiffers):
+        replayed.apply(record)
+    replayed.checks_digests_after = record.index
+    replayed.apply(record)

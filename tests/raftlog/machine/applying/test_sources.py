@@ -1,0 +1,104 @@
+"""Which files make up a class's code, and that editing them changes nothing once they are read."""
+
+import importlib
+import sys
+from pathlib import Path
+
+import pytest
+
+from raftlog.machine.applying.sources import code_of, import_pinned, pinned_imports, sources_of
+from statemachines.counter import Counter
+from statemachines.kv import KeyValue
+
+MACHINE = """
+from raftlog import Machine, command
+from . import settings
+
+class Till(Machine):
+    @command
+    def pay(self) -> int:
+        from .lazy import FEE
+        return FEE
+"""
+FILES = {
+    "__init__.py": "",
+    "machine.py": MACHINE,
+    "settings.py": "HOST = 'a'\ndef rate():\n    return 1\n",
+    "lazy.py": "FEE = 1\n",
+    "unused.py": "",
+}
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    """Return a function that writes the package with some files replaced, and imports its class afresh."""
+    monkeypatch.syspath_prepend(str(tmp_path))
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    (tmp_path / "tills").mkdir()
+
+    def forget():
+        for name in [name for name in sys.modules if name.partition(".")[0] == "tills"]:
+            del sys.modules[name]
+
+    def write_and_import(**replaced: str) -> type:
+        for name, text in (FILES | {f"{name}.py": text for name, text in replaced.items()}).items():
+            (tmp_path / "tills" / name).write_text(text)
+        forget()
+        importlib.invalidate_caches()
+        machine = import_pinned("tills.machine").Till
+        code_of(machine)
+        return machine
+
+    yield write_and_import
+    forget()
+
+
+def names(machine: type) -> list[str]:
+    return [source.name for source in sources_of(machine).modules]
+
+
+def test_imports_inside_functions_count_whether_or_not_they_have_run(load):
+    machine = load()
+    assert names(machine) == ["tills", "tills.lazy", "tills.machine", "tills.settings"]
+    importlib.import_module("tills.unused")
+    assert code_of(load()) == code_of(machine)
+
+
+def test_a_dynamic_import_adds_the_whole_package(load):
+    assert "tills.unused" in names(load(lazy="from importlib import import_module\nFEE = 1\n"))
+
+
+@pytest.mark.parametrize(
+    ("edit", "same_id", "same_logic"),
+    [
+        ({"unused": "X = 1\n"}, True, True),
+        ({"settings": FILES["settings.py"].replace("'a'", "'b'")}, False, True),
+        ({"settings": FILES["settings.py"].replace("return 1", "return 2")}, False, False),
+        ({"machine": f"{MACHINE}\nLIMIT = 3\n"}, False, False),
+    ],
+    ids=["a file that is not imported", "a constant elsewhere", "a function elsewhere", "the class's module"],
+)
+def test_only_constants_outside_the_class_s_module_can_belong_to_a_host(load, edit, same_id, same_logic):
+    before, after = code_of(load()), code_of(load(**edit))
+    assert (before.id == after.id, before.logic == after.logic) == (same_id, same_logic)
+    assert after.may_run(before) == same_id
+
+
+@pytest.mark.parametrize("change", [lambda file: file.write_text("FEE = 2\n"), Path.unlink])
+def test_a_later_import_gets_the_text_that_was_read(load, tmp_path, change):
+    with pinned_imports():
+        machine = load()
+        change(tmp_path / "tills" / "lazy.py")
+        assert machine().pay() == 1
+
+
+def test_a_failed_import_sees_the_corrected_file(load):
+    with pinned_imports():
+        with pytest.raises(SyntaxError):
+            load(settings="def broken(:\n")
+        assert load()().pay() == 1
+
+
+def test_ready_made_classes_are_one_code():
+    assert not code_of(KeyValue).id
+    assert code_of(KeyValue).may_run(code_of(Counter))

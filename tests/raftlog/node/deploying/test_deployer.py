@@ -1,0 +1,301 @@
+"""Whole nodes change their code in virtual time, and no command runs under another code than at first."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from raftlog import CallFailed, CallUnknown, Context, Machine, command, query
+from raftlog.core.deployment import Stage
+from raftlog.core.versions import LEVEL, LOGS_CODE
+from raftlog.machine.event import BEGINNING
+from tests.raftlog.node.deploying.support import (
+    ENVIRONMENT,
+    Dearer,
+    Dearest,
+    Paid,
+    Reworded,
+    Till,
+    crash_all,
+    deployer_of,
+    fees,
+    own_fees,
+    pay,
+    restart,
+    till_test,
+    wait_until_in_force,
+    wait_until_ready,
+)
+from tests.support.cluster import SMALL, client_of, leader_of, node_of, wait_for_equal_states, wait_for_leader
+from tests.support.polling import until
+
+
+class Unreadable(Machine):
+    name = "Till"
+    fees: dict[str, int]
+
+    def __init__(self) -> None:
+        self.fees = {}
+
+
+class WithoutTaxes(Machine, emits=[Paid]):
+    name = "Till"
+    fees: list[int]
+
+    def __init__(self) -> None:
+        self.fees = []
+
+    @command
+    def pay(self, context: Context) -> int:
+        self.fees.append(4)
+        return 4
+
+    @query
+    def read(self) -> list[int]:
+        return self.fees
+
+
+class WithoutPay(Machine):
+    name = "Till"
+    fees: list[int]
+    taxes: int = 0
+
+    def __init__(self) -> None:
+        self.fees = []
+
+
+@till_test()
+async def test_new_code_runs_once_a_majority_has_it_and_going_back_keeps_its_writes(world):
+    first, second, third = world.hosts
+    paid = await pay(world, 2)
+    await restart(world, Dearer, first)
+    paid += await pay(world)
+    assert "1 more of h2, h3 to start with app:Dearer" in deployer_of(leader_of(world)).status.waits_for
+    await restart(world, Dearer, second)
+    await wait_until_in_force(first, second)
+    paid += await pay(world)
+    assert deployer_of(third).stage is Stage.OUTDATED
+    await restart(world, Dearer, third)
+    await restart(world, Till, *world.hosts)
+    await wait_until_in_force(*world.hosts)
+    paid += await pay(world)
+    await wait_for_equal_states(world)
+    assert paid == [1, 1, 1, 2, 1]
+    assert [own_fees(host) for host in world.hosts] == [paid] * 3
+
+
+@till_test()
+async def test_a_restart_with_unchanged_code_holds_no_command(world):
+    await pay(world)
+    before = deployer_of(world.hosts[0]).deployment
+    await restart(world, Till, *world.hosts)
+    assert await pay(world) == [1]
+    assert {deployer_of(host).deployment for host in world.hosts} == {before}
+    assert not [line for line in world.log if "holds commands" in line or "stands by" in line]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_nodes_that_are_all_killed_cross_several_switches(nodes):
+    @till_test(nodes=nodes)
+    async def scenario(world):
+        paid = await pay(world)
+        for machine in (Dearer, Dearest, Till):
+            await crash_all(world, machine)
+            paid += await pay(world)
+        assert paid == [1, 2, 3, 1] == await fees(world)
+
+    scenario()
+
+
+@till_test(retention=SMALL)
+async def test_a_node_that_was_down_during_two_deployments_follows_each_code(world):
+    absent, *others = world.hosts
+    await pay(world)
+    await absent.crash()
+    for machine in (Dearer, Dearest):
+        await crash_all(world, machine)
+        await pay(world)
+    await absent.start()
+    await wait_until_in_force(absent)
+    await wait_for_equal_states(world)
+    assert [own_fees(host) for host in (absent, *others)] == [[1, 2, 3]] * 3
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(12))
+def test_power_fails_at_any_moment_of_a_switch(seed):
+    @till_test(seed=seed)
+    async def scenario(world):
+        acknowledged, unknown = [], 0
+
+        async def load(client):
+            nonlocal unknown
+            while True:
+                try:
+                    acknowledged.append(await client.call(Till.pay))
+                except CallUnknown:
+                    unknown += 1
+                except CallFailed:
+                    pass
+                await asyncio.sleep(0.05)
+
+        async with client_of(world, "load", deadline=60) as client:
+            loading = asyncio.create_task(load(client))
+            await restart(world, Dearer, world.hosts[0])
+            await world.hosts[1].stop()
+            await world.hosts[1].start()
+            await until(lambda: any("holds commands" in line for line in world.log[-20:]), 30, interval=0.005)
+            await asyncio.sleep(world.random.random() * 0.05)
+            await crash_all(world, world.random.choice((Till, Dearer, Dearest)))
+            await wait_until_in_force(*world.hosts)
+            await asyncio.sleep(2)
+            loading.cancel()
+        assert unknown == 0
+        assert (await fees(world))[: len(acknowledged)] == acknowledged
+        assert acknowledged[-1] == world.machine.fee
+
+    scenario()
+
+
+@till_test()
+async def test_a_timer_fires_once_under_the_code_in_force_and_subscribers_miss_nothing(world):
+    async with client_of(world, "user", deadline=30) as client:
+        await client.call(Till.pay)
+        await client.call(Till.pay_later, 20_000_000)
+        await crash_all(world, Dearer)
+        await client.call(Till.pay)
+        await asyncio.sleep(25)
+    for host in world.hosts:
+        async with client_of(world, "subscriber", [host]) as client:
+            subscription, received = client.subscribe(Paid, start=BEGINNING), []
+            while len(received) < 3:
+                received += [event.fee for event in (await subscription.batch()).events]
+            await subscription.close()
+        assert received == [1, 2, 2] == own_fees(host)
+
+
+@pytest.mark.parametrize(
+    ("machine", "reason"), [(Unreadable, "fees"), (WithoutPay, "a pending timer would fail")]
+)
+def test_a_class_that_cannot_take_over_leaves_the_old_code_serving(machine, reason):
+    @till_test()
+    async def scenario(world):
+        async with client_of(world, "user") as client:
+            await client.call(Till.pay)
+            await client.call(Till.pay_later, 3_600_000_000)
+        world.machine = machine
+        for host in world.hosts[:2]:
+            await host.stop()
+            await host.start()
+            await until(lambda host=host: deployer_of(host).stage is Stage.FAILED, 30)
+            assert reason in deployer_of(host).problem
+            assert "cannot take over" in node_of(host).why_not_ready()
+        assert await pay(world) == [1]
+        await restart(world, Till, *world.hosts[:2])
+        assert await fees(world) == [1, 1]
+
+    scenario()
+
+
+@till_test()
+async def test_a_removed_attribute_needs_no_approval_and_is_kept(world):
+    ENVIRONMENT["tax"] = 7
+    try:
+        await pay(world)
+        await crash_all(world, WithoutTaxes)
+        assert await pay(world) == [4]
+    finally:
+        ENVIRONMENT["tax"] = 0
+    kept = [msgspec.msgpack.decode(each) for host in world.hosts for each in host.codes.dropped]
+    assert len(kept) >= 2
+    assert {each["taxes"] for each in kept} == {7}
+
+
+@till_test()
+async def test_a_node_without_the_old_sources_takes_the_state_from_a_peer(world):
+    await pay(world, 2)
+    for host in world.hosts:
+        host.codes.stored.clear()
+    await restart(world, Dearer, *world.hosts)
+    await wait_until_in_force(*world.hosts)
+    assert await pay(world) == [2]
+    await wait_for_equal_states(world)
+    assert [own_fees(host) for host in world.hosts] == [[1, 1, 2]] * 3
+
+
+@till_test()
+async def test_without_any_old_code_a_replay_serves_only_if_it_is_verified(world):
+    await pay(world, 2)
+    await asyncio.sleep(70)  # for a record of the digests
+    await crash_all(world, Reworded, keeps_sources=False)
+    assert await pay(world) == [1]
+    assert await fees(world) == [1, 1, 1]
+
+
+@till_test()
+async def test_without_any_old_code_a_replay_that_differs_waits_for_an_operator(world):
+    await pay(world, 2)
+    await asyncio.sleep(70)
+    await crash_all(world, Dearer, keeps_sources=False)
+    await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 60)
+    assert "no node can run the code in force" in deployer_of(world.hosts[0]).problem
+    async with client_of(world, "user", deadline=3) as client:
+        with pytest.raises(CallFailed):
+            await client.call(Till.read)
+    for host in world.hosts:
+        assert node_of(host).replica(0).accept_replay()
+    assert await fees(world) == [2, 2]
+
+
+@till_test()
+async def test_a_helper_whose_surroundings_have_changed_hands_over_no_state(world):
+    await pay(world, 2)
+    await asyncio.sleep(70)
+    ENVIRONMENT["tax"] = 7
+    try:
+        await crash_all(world, Dearer)
+        await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 60)
+    finally:
+        ENVIRONMENT["tax"] = 0
+    await crash_all(world, Dearer)
+    assert await pay(world) == [2]
+    assert node_of(leader_of(world)).replica(0).applier.machine.taxes == 0
+
+
+@till_test(level=LOGS_CODE - 1)
+async def test_an_upgraded_cluster_names_its_code_once_all_members_agree(world):
+    await pay(world)
+    assert deployer_of(world.hosts[0]).deployment is None
+    world.level = LEVEL
+    await restart(world, Reworded, world.hosts[0])
+    await restart(world, Till, *world.hosts[1:])
+    await until(lambda: "differs in its class" in deployer_of(leader_of(world)).problem, 30)
+    await restart(world, Till, world.hosts[0])
+    await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+    await pay(world)
+    await crash_all(world, Dearer)
+    assert await pay(world) == [2]
+    assert await fees(world) == [1, 1, 2]
+
+
+@till_test()
+async def test_other_constants_are_a_deployment_unless_they_belong_to_the_host(world):
+    await pay(world)
+    await wait_for_equal_states(world)
+    for host in world.hosts:
+        host.codes.modules = {"settings": 1}
+    await crash_all(world, Till)
+    await wait_until_in_force(*world.hosts)
+    host = next(each for each in world.hosts if each is not leader_of(world))
+    host.codes.modules = {"settings": 2}
+    await restart(world, Till, host)
+    assert deployer_of(host).stage is Stage.READY
+    assert "--accept-code settings" in deployer_of(await wait_for_leader(world)).status.waits_for
+    host.codes.hosts_differ = True
+    await restart(world, Till, host)
+    await wait_until_in_force(host)
+    assert deployer_of(host).deployment.code.per_host == ("settings",)
+    await restart(world, Dearer, *world.hosts)
+    await wait_until_in_force(*world.hosts)
+    await wait_until_ready(*world.hosts)
+    assert await pay(world) == [2]
