@@ -6,6 +6,7 @@ this module.
 
 import asyncio
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -432,6 +433,17 @@ class LocalCluster:
         self._start(self._processes[node])
         await self._until_answering([node])
 
+    async def wipe(self, node: int) -> None:
+        """Wait for a node's process to exit, delete its data, and start an empty node that replaces the member.
+
+        Raises:
+            ClusterFailed: the node does not start.
+        """
+        await self.gone(node)
+        await asyncio.to_thread(shutil.rmtree, self.directory / self.names[node])
+        self._wiped = (*self._wiped, self.addresses[node])
+        await self.restart(node)
+
     async def set_own_front_ends(self, machines: Iterable[str]) -> None:
         """Change `own_front_ends`. If the names differ, the members are restarted one after the other.
 
@@ -585,11 +597,11 @@ class LocalCluster:
 
     def _start(self, node: NodeProcess) -> None:
         flags = list(self._flags)
-        if node.entry.joins:  # means nothing to a node that has joined
+        if node.entry.address in self._wiped:
+            flags += ["--cluster", ",".join(self.addresses)]
+        elif node.entry.joins:  # means nothing to a node that has joined
             others = (other.entry.address for other in self._processes if other is not node)
             flags += [part for address in others for part in ("--join", address)]
-        elif node.entry.address in self._wiped:
-            flags += ["--cluster", ",".join(self.addresses)]
         if self._machine is not None:
             flags += [f"--machine={machine}" for machine in (self._machine, *self._further_machines)]
         if front_end := self._front_end(node.entry):

@@ -1,0 +1,1 @@
+"""Deployments of a changed class on real nodes."""
