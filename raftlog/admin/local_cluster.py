@@ -22,9 +22,11 @@ import msgspec
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, require_statuses, write_record
 from raftlog.admin.codec import read_start
+from raftlog.admin.deployments import why_not_in_force, why_rejected
 from raftlog.admin.group_view import group_views, select_groups
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled, commands
 from raftlog.admin.members.placement import drain
+from raftlog.admin.redundancy import wait_for_verdict
 from raftlog.admin.values import StartProgress
 from raftlog.client.cluster_file import (
     FORMAT,
@@ -43,6 +45,8 @@ from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.worker import refuse_if_importing
 
+ACCEPT_FILE = "accept-code"
+"""While this file is in a cluster's directory, nodes start with its text as a further value of `--accept-code`."""
 _ERROR_PREFIX = "raftlog: "
 """The prefix of every error message of the `raftlog` command."""
 _LOG_END_BYTES = 64 << 10
@@ -66,6 +70,10 @@ _BACKOFFS = (0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 
 class ReplayDiffers(ClusterFailed):
     """A node runs, but does not serve until an operator undoes a change or runs `raftlog accept`."""
+
+
+class CodeRejected(ClusterFailed):
+    """A node runs, but its code cannot take over the state. The old code stays in force."""
 
 
 class NodeProcess:
@@ -187,6 +195,7 @@ class LocalCluster:
         front_end_port: int | None = None,
         own_front_ends: Iterable[str] = (),
         http_port: int | None = None,
+        accept_code: str = "",
         supervised: bool = False,
         on_event: Callable[[str], None] = lambda text: None,
     ) -> None:
@@ -203,6 +212,7 @@ class LocalCluster:
                 port. 0: any free ports, which restarted nodes keep. None: there is no front end.
             own_front_ends: names of further state machines whose front ends get free ports of their own.
             http_port: like `front_end_port`, for the console and the HTTP API.
+            accept_code: the value of `raftlog serve --accept-code`, such as `results`.
             supervised: restart a node that exits unexpectedly.
             on_event: called with a message whenever a process starts or exits.
         """
@@ -220,6 +230,7 @@ class LocalCluster:
         named = [str(MachineFlag.parse(flag)) for flag in machines]
         self._machine, self._further_machines = next(iter(named), None), named[1:]
         self._flags = tuple(flags)
+        self._accept_code = accept_code
         self._front_end_port = front_end_port
         self._http_port = http_port
         self.own_front_ends = sorted(own_front_ends)
@@ -243,6 +254,7 @@ class LocalCluster:
             if reason := why_not_importable(MachineFlag.parse(flag).spec):
                 raise ClusterFailed(reason)
         cluster_file = self._load_cluster_file()
+        (self.directory / ACCEPT_FILE).unlink(missing_ok=True)  # left by a `raftlog restart` that was killed
         if (warning := nesting_warning(self.directory)) is not None:
             self._on_event(f"warning: {warning}")
         self._machine = cluster_file.machine
@@ -360,7 +372,8 @@ class LocalCluster:
         """Wait until the nodes (by default all running nodes) have replayed, checked their classes and know a leader.
 
         Raises:
-            ClusterFailed: one of the nodes exited or has halted its replay, or no node made progress for `seconds`.
+            ClusterFailed: one of the nodes exited, has halted its replay or has code that cannot take over the
+                state, or no node made progress for `seconds`.
         """
         awaited = (
             nodes if nodes is not None else (n for n, node in enumerate(self._processes) if node.should_run)
@@ -371,6 +384,8 @@ class LocalCluster:
             for problem in () if status is None or status.serving else status.impairments:
                 if problem.startswith(REPLAY_DIFFERS_TEXT):
                     raise ReplayDiffers(f"{node.entry.name}: {problem}")
+            if status is not None and (cause := why_rejected(status)):
+                raise CodeRejected(f"{node.entry.name}: {cause}")
             if status is None or not status.serving:
                 return False
             # Health checks follow a moment later, or never if the node has a fault.
@@ -432,6 +447,31 @@ class LocalCluster:
         await self.gone(node)
         self._start(self._processes[node])
         await self._until_answering([node])
+
+    async def deploy(self, *, seconds: float = _CHANGE_SECONDS) -> None:
+        """Restart the members one at a time with the files as they are now, and wait until that code is in force.
+
+        Each node stops only once `raftlog may-stop` allows that, unless the cluster is too small to ever allow it.
+
+        Raises:
+            ClusterFailed: a node rejected the new code or could not be stopped, and the remaining nodes run
+                unchanged; or a step took longer than `seconds`.
+        """
+        statuses = await self._ask_statuses()
+        for node in sorted(self.members, key=lambda node: restart_rank(statuses[node])):
+            name = self.names[node]
+            verdict, _ = await wait_for_verdict(self._operator, self.addresses, [name], wait=seconds)
+            if not (verdict.may_stop or verdict.is_permanent):
+                raise ClusterFailed(str(verdict))
+            self.kill(node, signal.SIGTERM)
+            await self.restart(node)
+            await self.until_serving([node], seconds=seconds)
+        await self.until_serving(seconds=seconds)
+        deadline = time.monotonic() + seconds
+        while pending := why_not_in_force(await self._ask_statuses()):
+            if time.monotonic() > deadline:
+                raise ClusterFailed(f"the new code is not in force after {seconds:g} s: {pending}")
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def wipe(self, node: int) -> None:
         """Wait for a node's process to exit, delete its data, and start an empty node that replaces the member.
@@ -597,6 +637,8 @@ class LocalCluster:
 
     def _start(self, node: NodeProcess) -> None:
         flags = list(self._flags)
+        if accepted := self._accepted_codes():
+            flags += ["--accept-code", accepted]
         if node.entry.address in self._wiped:
             flags += ["--cluster", ",".join(self.addresses)]
         elif node.entry.joins:  # means nothing to a node that has joined
@@ -611,6 +653,13 @@ class LocalCluster:
         if http := self._http(node.entry):
             flags += ["--http", http, "--http-on-demand"]
         node.start(flags)
+
+    def _accepted_codes(self) -> str:
+        """Return the value of `--accept-code` for a node that starts now, or "" to leave out the flag."""
+        accepted = [self._accept_code]
+        with suppress(FileNotFoundError):
+            accepted.append((self.directory / ACCEPT_FILE).read_text())
+        return ",".join(filter(None, accepted))
 
     def _front_end(self, entry: NodeEntry, machine: str = "") -> str:
         if machine in self.own_front_ends:
@@ -669,6 +718,13 @@ class _StartReporter:
         if starts and now - self._reported_at > _REPORT_SECONDS:
             self._reported_at = now
             self._report("; ".join(f"{name} {start}" for name, start in starts.items()))
+
+
+def restart_rank(node: StatusReply | None) -> tuple[bool, int]:
+    """Return a node's sort key for a rolling restart: nodes that do not serve come first, and leaders last."""
+    if node is None:
+        return False, 0
+    return node.serving, sum(group.role == "leader" for group in node.groups)
 
 
 def refuse_foreign_nodes(nodes: Mapping[str, StatusReply | None]) -> None:

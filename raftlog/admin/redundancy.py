@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from itertools import combinations
 
 from raftlog.admin import Forbidden, GroupStatus, StatusReply
+from raftlog.admin.deployments import has_failed, is_standby
 from raftlog.admin.group_view import GroupView, ReplicaStatus, group_views, merge_messages
 from raftlog.admin.status import (
     NodeStatuses,
@@ -47,6 +48,8 @@ class GroupRedundancy:
     broken_links: Mapping[tuple[int, int], str]
     """A sentence about each pair of counted voters without a connection. Neither could get the other's vote."""
     has_leader: bool
+    standbys: frozenset[int] = frozenset()
+    """The counted voters whose code is not in force. They help to form a majority, but serve nothing."""
     is_placed: bool = False
     next_voter_sets: tuple[frozenset[int], ...] = ()
     """The sets of voters to which a move or a replacement may switch at any moment."""
@@ -76,6 +79,11 @@ class GroupRedundancy:
         left = self.connected_voters(without)
         return min(len(left & voters) - len(voters) // 2 - 1 for voters in self.voter_sets)
 
+    def needs_code_of(self, nodes: Collection[int]) -> bool:
+        """Return whether only standbys would be left without these nodes, which run the code in force."""
+        runners = self.counted - self.standbys
+        return bool(runners and self.standbys.difference(nodes)) and runners.issubset(nodes)
+
     def needs_soon(self, nodes: Collection[int]) -> bool:
         """Return whether the next voters may take over, and would then have no majority without these nodes."""
         present = self.counted | self.arriving
@@ -99,9 +107,11 @@ class GroupRedundancy:
         ]
 
     def describe_risk(self, without: Collection[int]) -> str:
-        """Say why the group has no majority once the nodes `without` have stopped."""
+        """Say why the group cannot serve once the nodes `without` have stopped."""
         if not self.has_leader:
             return "no leader responds"
+        if self.spare(without) >= 0 and self.needs_code_of(without):
+            return "no other voter runs the code in force, and the new code has yet to take over"
         if self.spare(without) >= 0:
             return "the voters are about to change, and the new voters would have no majority"
         if reasons := self.problems(without):
@@ -187,6 +197,8 @@ class Redundancy:
     def may_stop(self, *keys: str) -> StopVerdict:
         """Return whether every group keeps a majority of running, caught-up voters without the named nodes.
 
+        During a deployment, one of those voters must also run the code in force.
+
         Args:
             keys: names, ids or addresses. A name stands for a member and for the node that is replacing it. Without
                 any, the verdict says whether any one node may stop, and otherwise names the nodes that may not.
@@ -206,27 +218,35 @@ class Redundancy:
                 if group.spare(nodes) < 0
                 and (group.voters & nodes or (group is self.groups[0] and not group.has_leader))
             ]
-            losses += [(group, nodes) for group in self.groups if group.needs_soon(nodes)]
+            losses += [
+                (group, nodes)
+                for group in self.groups
+                if group.needs_soon(nodes) or group.needs_code_of(nodes)
+            ]
         else:
             fragile = [group for group in self.groups if group.spare() < 1]
             losses = [(group, group.critical[:1]) for group in fragile]
             nodes = {node for group in fragile for node in group.critical}
             for group in self.groups:
                 if needed := [
-                    node for node in sorted(group.counted | group.arriving) if group.needs_soon([node])
+                    node
+                    for node in sorted(group.counted | group.arriving)
+                    if group.needs_soon([node]) or group.needs_code_of([node])
                 ]:
                     losses.insert(0, (group, needed[:1]))
                     nodes.update(needed)
-        affected = [group for group, _ in losses]
         at_risk = {group.name: group.describe_risk(lost) for group, lost in losses}
         return StopVerdict(
             nodes=tuple(sorted(set(map(self._name_of, nodes)), key=natural_key)),
             at_risk=at_risk,
             reason=self._summary({name: [text] for name, text in at_risk.items()}),
-            is_permanent=bool(affected)
+            is_permanent=bool(losses)
             and all(
-                group.is_complete and not group.next_voter_sets and not group.expects_voters
-                for group in affected
+                group.is_complete
+                and group.spare(lost) < 0
+                and not group.next_voter_sets
+                and not group.expects_voters
+                for group, lost in losses
             ),
         )
 
@@ -302,6 +322,7 @@ class Redundancy:
             name=view.name,
             voter_sets=voter_sets,
             counted=frozenset(counted),
+            standbys=frozenset(node for node in counted if is_standby(replicas[node].status)),
             broken_links=broken_links,
             missing=missing,
             has_leader=leader is not None and bool(voter_sets),
@@ -318,6 +339,8 @@ class Redundancy:
         if replica is None:
             return f"{name} runs no replica" if self._replies[node].groups else f"{name} is starting"
         status = replica.status
+        if has_failed(status):
+            return f"{name} has code that cannot take over the state"
         if status.why_not_counted:
             return f"{name} {status.why_not_counted}"
         if not status.HasField("why_not_counted") and (

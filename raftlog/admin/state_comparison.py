@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import read_finding
+from raftlog.admin.deployments import is_standby
 from raftlog.admin.members import Members, MembersView, Unled
 from raftlog.admin.status import release_of
 from raftlog.admin.values import ComparisonProgress
@@ -40,6 +41,8 @@ class ComparisonResult:
     """The nodes in `differences` that a majority disagreed with."""
     other_releases: Mapping[NodeId, str] = field(default_factory=dict)
     """The release of each member that runs another release than the leader."""
+    standbys: tuple[NodeId, ...] = ()
+    """The members in `missing` whose code is not in force, so that they have no state to compare."""
 
     def lines(self) -> list[str]:
         """Return the result as lines of text, one fact per line."""
@@ -51,9 +54,13 @@ class ComparisonResult:
             lines.append(
                 f"{self.names[difference.node]} differed from {reference} {difference.where}{repaired}"
             )
-        if self.missing:
-            names = ", ".join(self.names[node] for node in self.missing)
-            lines.append(f"no digest came from: {names}")
+        if silent := [self.names[node] for node in self.missing if node not in self.standbys]:
+            lines.append(f"no digest came from: {', '.join(silent)}")
+        lines += [
+            f"{self.names[node]} was not compared, because its code is not in force: compare again after the "
+            "deployment"
+            for node in self.standbys
+        ]
         lines += [
             f"{self.names[node]} runs another release than the leader ({self.other_releases[node]}): compare again "
             "once all nodes run the same release"
@@ -103,10 +110,15 @@ async def compare(
             since = min(since, reply.compared.index)  # a comparison may have been under way
             digested = len(reply.compared.digested)
             on_progress(digested, digested + len(reply.missing))
-            if timed_out or not reply.compared.unfinished:
+            standbys = await _standbys(members, group) if reply.missing else set()
+            is_rest_done = (
+                bool(reply.missing) and standbys.issuperset(reply.missing) and not reply.compared.differences
+            )
+            if timed_out or is_rest_done or not reply.compared.unfinished:
                 findings += await _findings(members, group)
                 result = _result(view, reply, _first_of_each_node(findings, since))
-                return replace(result, other_releases=other_releases)
+                left_out = tuple(node for node in result.missing if node in standbys)
+                return replace(result, other_releases=other_releases, standbys=left_out)
         await asyncio.sleep(_POLL_SECONDS)
         if begin:
             with suppress(Unreachable, Unled):
@@ -139,6 +151,17 @@ async def _check_releases(members: Members, view: MembersView) -> dict[NodeId, s
         NodeId(node): release_of(status)
         for node, status in nodes.items()
         if leader not in (None, release_of(status))
+    }
+
+
+async def _standbys(members: Members, group: GroupId) -> set[int]:
+    """Return the responding nodes whose code is not in force in a group."""
+    answers = (await members.operator.statuses(members.known)).values()
+    return {
+        answer.node_id
+        for answer in answers
+        if isinstance(answer, StatusReply)
+        and any(status.group == group and is_standby(status) for status in answer.groups)
     }
 
 

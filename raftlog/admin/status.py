@@ -14,6 +14,7 @@ import msgspec
 
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import SPLIT_STATUS, ArchiveStatus, read_placement, read_start
+from raftlog.admin.deployments import deployment_warnings, is_standby, known_codes
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.admin.handlers import handler_warnings, known_handlers
 from raftlog.admin.record_groups import known_record_groups, record_group_warnings
@@ -131,8 +132,8 @@ def _divergence(view: GroupView) -> str | None:
         )
     digests: dict[tuple[int, int, int], set[int]] = {}
     for _, group in view.replicas:
-        made_by = group.applied, group.code, group.lineage
-        digests.setdefault(made_by, set()).add(group.digest)
+        if not is_standby(group):
+            digests.setdefault((group.applied, group.code, group.lineage), set()).add(group.digest)
     for (applied, *_), distinct in sorted(digests.items()):
         if len(distinct) > 1:
             return (
@@ -167,6 +168,7 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
     views = group_views(answers.values())
     if views:
         yield from _wiped_members(answers, views[0])
+    yield from deployment_warnings(known_codes(views), len(views))
     yield from merge_messages({view.name: _group_warnings(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
         if isinstance(answer, StatusReply):
@@ -334,16 +336,22 @@ def _waiting_versions(view: GroupView) -> Iterator[str]:
 
 def _different_code(view: GroupView) -> Iterator[str]:
     """Yield warnings about nodes that run other code than the leader, because of an upgrade or a changed class."""
-    if (leader := view.leader) is None:
+    if (leader := view.leader) is None or is_standby(leader.status):
         return
     code = leader.status.code
-    differing = [node for node, status in view.replicas if code and status.code not in (0, code)]
+    differing = [
+        node
+        for node, status in view.replicas
+        if code and status.code not in (0, code) and not is_standby(status)
+    ]
     # The ready-made state machines are part of the release, so their code changes with it.
     if upgrading := [node.name for node in differing if release_of(node) != release_of(leader.node)]:
         yield (
             f"{', '.join(upgrading)} and the leader {leader.node.name} run different releases of raftlog: their states "
             "are compared once all run the same release (`raftlog docs upgrading`)"
         )
+    if leader.status.deployment.in_force:  # `deployment_warnings` names the nodes with other code
+        return
     if others := [node.name for node in differing if node.name not in upgrading]:
         yield (
             f"{', '.join(others)} and the leader {leader.node.name} run different code of "

@@ -25,6 +25,12 @@ _MAX_UNREACHABLE_SECONDS = 60.0
 directory_option = click.option(
     "--dir", "directory", type=DIRECTORY, required=True, help="The directory of a local `raftlog cluster`."
 )
+accept_code_option = click.option(
+    "--accept-code",
+    metavar="CODE",
+    default="",
+    help="Passed to the nodes: `results` approves code that changes what commands do. See `raftlog serve`.",
+)
 
 
 class LocalNodes:

@@ -14,13 +14,14 @@ from rich.text import Text
 
 from raftlog.admin import Operator
 from raftlog.admin.group_view import GroupView, group_views
-from raftlog.admin.local_cluster import LocalCluster, ReplayDiffers
+from raftlog.admin.local_cluster import CodeRejected, LocalCluster, ReplayDiffers
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members
 from raftlog.admin.splits import split_machine
 from raftlog.admin.status import settled_status
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
+from raftlog.cli.local_nodes import accept_code_option
 from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, layout_options, read_directory
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
@@ -79,6 +80,7 @@ _EXAMPLES = {
 @click.option(
     "--direct", is_flag=True, help="Give each node a port for direct connections, which are faster than gRPC."
 )
+@accept_code_option
 @click.option("--faults", is_flag=True, help="Let `raftlog fault` inject faults, which can destroy data.")
 @json_option
 @click.pass_obj
@@ -94,6 +96,7 @@ def command(
     front_end_port: int,
     http_port: int,
     direct: bool,
+    accept_code: str,
     faults: bool,
 ) -> None:
     """Run several nodes on this host until Ctrl-C, restarting any node that exits.
@@ -136,6 +139,7 @@ def command(
         front_end_port=front_end_port,
         own_front_ends=with_front_end[1:],
         http_port=http_port,
+        accept_code=accept_code,
         supervised=True,
         on_event=print_note,
     )
@@ -251,7 +255,7 @@ async def until_serving(cluster: LocalCluster) -> None:
     while True:
         try:
             return await cluster.until_serving()
-        except ReplayDiffers as halted:  # `raftlog accept` needs the nodes to keep running
+        except (ReplayDiffers, CodeRejected) as halted:  # `raftlog accept` needs the nodes to keep running
             if str(halted) != last_difference:
                 print_note(last_difference := str(halted))
             await asyncio.sleep(1)

@@ -30,7 +30,7 @@ def command(invocation: Invocation, timeout: float, machine: str | None) -> None
     """Compare the complete state of all nodes at the same log index.
 
     The nodes keep serving meanwhile. A node whose state differs from the majority's replaces its state with the
-    leader's, and the command waits for that. Exit code 1: a state differed, or a node did not respond.
+    leader's, and the command waits for that. Exit code 1: a state differed, or a node was left out.
 
     "Differed from the leader" means that no majority agreed against that node. Nodes keep their findings in memory,
     so a diverged leader that restarts during the command is repaired, but may not be named. With several state
@@ -98,6 +98,7 @@ def _result_json(result: ComparisonResult) -> dict[str, object]:
             for difference in result.differences
         ],
         "missing": [names[node] for node in result.missing],
+        "standbys": [names[node] for node in result.standbys],
         "fenced": result.fenced,
     }
 

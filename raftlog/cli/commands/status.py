@@ -15,6 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
+from raftlog.admin.deployments import describe_codes, known_codes
 from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.local_cluster import NodeProcess
@@ -103,7 +104,8 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
     `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
     `raftlog handlers list`. `splits` has the progress of running splits, and `record_groups` the state of the
-    groups that store spread topics.
+    groups that store spread topics. `code` has the code in force of each of your own state machines and shards,
+    and the nodes with other code.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:
@@ -201,6 +203,7 @@ def as_document(answers: NodeStatuses) -> dict[str, object]:
     placement = known_placement(answers)
     further = {
         "machines": machines,
+        "code": [code.as_json() for code in known_codes(group_views(answers.values()))],
         "archives": archives,
         "placement": placement and placement.as_json(),
         "splits": msgspec.to_builtins(running_splits(answers)),
@@ -219,7 +222,9 @@ def as_table(answers: NodeStatuses) -> RenderableType:
         else [_table(_COLUMNS, nodes)]
     )
     moves = () if (placement := known_placement(answers)) is None else placement.progress()
+    views = group_views(answers.values())
     lines = [
+        *describe_codes(known_codes(views), len(views)),
         *_direct_links(nodes),
         *moves,
         *(split.progress for split in running_splits(answers)),

@@ -8,6 +8,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.admin import Refused, Unreachable
+from raftlog.admin.deployments import describe_codes, known_codes
 from raftlog.admin.group_view import GroupView, group_views, select_groups
 from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.outages import describe_tolerance, name_at
@@ -96,6 +97,7 @@ class ClusterPage:
                 "may_stop": sentence(str(redundancy.may_stop())) if views else None,
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
+                "code": list(map(sentence, describe_codes(known_codes(views), len(views)))),
                 "archives": list(map(describe_archive, known_archives(statuses))),
                 "handlers": list(describe_handlers(known_handlers(statuses.values()))),
                 **(

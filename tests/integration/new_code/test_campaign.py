@@ -281,7 +281,8 @@ def test_no_deployment_changes_the_past(deployments: int, bank: ModuleType, tmp_
     cluster = LocalCluster(
         tmp_path / "cluster",
         machine=[f"ledger={SPEC}", f"accounts={SPEC}"],
-        flags=["--accept-code", "results", "--shards", f"accounts={SHARDS}"],
+        flags=["--shards", f"accounts={SHARDS}"],
+        accept_code="results",
     )
 
     async def run() -> int:

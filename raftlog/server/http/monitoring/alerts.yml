@@ -193,6 +193,27 @@ groups:
           summary: "{{ $labels.job }} still runs the previous class of a state machine, because the migration failed."
           description: "`raftlog status` says why. Correct the migration, and start all nodes with the next version."
 
+      - alert: RaftlogCodeRejected
+        expr: raftlog_problem{problem="code_rejected"} == 1
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: "The code of {{ $labels.instance }} of {{ $labels.job }} cannot take over the state."
+          description: "`raftlog status` says why. Restart the node with corrected code, or with the code in force."
+
+      - alert: RaftlogDeploymentPending
+        # A deployment passes from node to node, so the cluster is named.
+        expr: >-
+          max by (job) (raftlog_problem{problem="code_not_in_force"}) == 1
+          unless on (job) raftlog_problem{problem="code_rejected"} == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "For half an hour, some nodes of {{ $labels.job }} have had code that is not in force."
+          description: "Such nodes serve nothing themselves. `raftlog status` says what the deployment waits for."
+
       - alert: RaftlogMachineMissing
         expr: >-
           raftlog_problem{problem="machine_missing"} == 1
@@ -245,7 +266,7 @@ groups:
 
       - alert: RaftlogNodeImpaired
         expr: >-
-          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|machine_missing|quota_nearly_full|memory_low|check_skipped"} == 1
+          raftlog_problem{problem!~"disk_full|fenced|states_differ|not_applying|replay_differs|replay_unconfirmed|migration_failed|code_not_in_force|code_rejected|machine_missing|quota_nearly_full|memory_low|check_skipped"} == 1
           unless on (job, instance) raftlog_problem{problem="disk_full"} == 1
         for: 5m
         labels:

@@ -327,3 +327,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="RaftlogStatesDiffered", instance="n2"}', value: 1}
           - {labels: '{alertname="RaftlogSubscribersRejected", instance="n3"}', value: 1}
+
+  - name: a deployment raises an alert only if it is rejected or lasts long
+    interval: 1m
+    input_series:
+      - {series: 'raftlog_problem{job="quick", instance="n1", problem="code_not_in_force"}', values: '1x10 0x30'}
+      - {series: 'raftlog_problem{job="slow", instance="n1", problem="code_not_in_force"}', values: '1x20 0x20'}
+      - {series: 'raftlog_problem{job="slow", instance="n3", problem="code_not_in_force"}', values: '0x20 1x20'}
+      - {series: 'raftlog_problem{job="bad", instance="n1", problem="code_not_in_force"}', values: '1x40'}
+      - {series: 'raftlog_problem{job="bad", instance="n1", problem="code_rejected"}', values: '1x40'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - {labels: '{alertname="RaftlogCodeRejected", job="bad"}', value: 1}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="RaftlogCodeRejected", job="bad"}', value: 1}
+          - {labels: '{alertname="RaftlogDeploymentPending", job="slow"}', value: 1}

@@ -1,0 +1,128 @@
+"""Which code is in force in each group, and how far a deployment has come, from the status replies of the nodes.
+
+`raftlog status`, the console, `raftlog may-stop`, `raftlog restart` and `LocalCluster` use this module.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+
+import msgspec
+
+from raftlog.admin import GroupStatus, StatusReply
+from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
+from raftlog.core.ids import Index, Micros
+from raftlog.util.text import natural_key
+from raftlog.util.timestamps import time_text
+
+_STAGES = {
+    "preparing": "rehearses taking over the state with",
+    "ready": "is ready to switch to",
+    "outdated": "must be restarted, because it still has",
+    "failed": "cannot take over the state with",
+}
+"""What a standby at each stage does with its code."""
+
+
+class Standby(msgspec.Struct, frozen=True, kw_only=True):
+    """A node whose code is not in force in a group."""
+
+    node: str
+    code: str
+    stage: str
+    """`preparing`, `ready`, `outdated` or `failed`."""
+
+
+class GroupCode(msgspec.Struct, frozen=True, kw_only=True):
+    """The code that runs the commands of one state machine or shard."""
+
+    machine: str
+    in_force: str
+    """The class and its fingerprint."""
+    since_index: Index
+    since_time: Micros
+    per_host: tuple[str, ...]
+    """The modules whose constants differ between hosts."""
+    standbys: tuple[Standby, ...]
+    waits_for: str
+    """What keeps a deployment from finishing, according to the leader."""
+
+    def as_json(self) -> dict[str, object]:
+        since = time_text(self.since_time)
+        return {**msgspec.to_builtins(self), "since_time": since, "waits_for": self.waits_for or None}
+
+
+def is_standby(status: GroupStatus) -> bool:
+    """Return whether a replica only votes and stores entries, because its node's code is not in force."""
+    return status.deployment.stage not in ("", "runs")
+
+
+def has_failed(status: GroupStatus) -> bool:
+    """Return whether a replica is a standby whose code cannot take over the state."""
+    return status.deployment.stage == "failed"
+
+
+def why_rejected(node: StatusReply) -> str:
+    """Return why a node's code cannot take over the state of some group, or "" if no such attempt has failed."""
+    if not any(map(has_failed, node.groups)):
+        return ""
+    causes = [text for text in node.impairments if "`raftlog docs class-upgrades`" in text]
+    return next(iter(causes or node.impairments), "its code cannot take over the state")
+
+
+def why_not_in_force(answers: Iterable[object]) -> str:
+    """Say what a deployment waits for, or return "" if all responding nodes run the code in force."""
+    views = group_views(answers)
+    return "; ".join(deployment_warnings(known_codes(views), len(views)))
+
+
+def known_codes(views: Iterable[GroupView]) -> list[GroupCode]:
+    """Return the code of each group, except those in which all nodes run a ready-made class."""
+    return [code for view in views if (code := _code_of(view)) is not None]
+
+
+def describe_codes(codes: Iterable[GroupCode], total: int) -> Iterator[str]:
+    """Yield a line for each code in force, with the time of its last switch. The cluster has `total` groups."""
+    by_code: dict[str, list[GroupCode]] = {}
+    for code in codes:
+        by_code.setdefault(code.in_force, []).append(code)
+    for in_force, groups in by_code.items():
+        since = time_text(max(group.since_time for group in groups))
+        modules = ", ".join(sorted({module for group in groups for module in group.per_host}))
+        per_host = f", with each host's own constants in {modules}" if modules else ""
+        suffix = machines_suffix([group.machine for group in groups], total)
+        yield f"code in force: {in_force} since {since}{per_host}{suffix}"
+
+
+def deployment_warnings(codes: Sequence[GroupCode], total: int) -> list[str]:
+    """Name the nodes with other code, and say what each deployment waits for. The cluster has `total` groups."""
+    standbys = {
+        code.machine: [
+            f"{each.node} {_STAGES.get(each.stage, 'stands by with')} {each.code}" for each in code.standbys
+        ]
+        for code in codes
+    }
+    waits = {code.machine: [f"the deployment waits for {code.waits_for}"] for code in codes if code.waits_for}
+    return [*merge_messages(standbys, total), *merge_messages(waits, total)]
+
+
+def _code_of(view: GroupView) -> GroupCode | None:
+    # A replica that replays its log reports earlier switches.
+    reports = [status.deployment for _, status in view.replicas if status.deployment.in_force]
+    if (newest := max(reports, key=lambda report: report.since, default=None)) is None:
+        return None
+    standbys = [
+        Standby(node=node.name, code=status.deployment.own, stage=status.deployment.stage)
+        for node, status in view.replicas
+        if is_standby(status)
+    ]
+    # Only a user's class has a fingerprint, which follows its name.
+    if " " not in newest.in_force and not standbys:
+        return None
+    return GroupCode(
+        machine=view.name,
+        in_force=newest.in_force,
+        since_index=newest.since,
+        since_time=newest.since_time,
+        per_host=tuple(newest.per_host),
+        standbys=tuple(sorted(standbys, key=lambda standby: natural_key(standby.node))),
+        waits_for="" if view.leader is None else view.leader.status.deployment.waits_for,
+    )
