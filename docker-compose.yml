@@ -2,6 +2,7 @@
 #
 # Environment variables:
 #   RAFTLOG_MACHINE               the state machine, as module:Class; the volumes remember it
+#   RAFTLOG_ACCEPT                the value of --accept-code, such as `results` for code that changes what commands do
 #   RAFTLOG_PORT_1, _2, _3        the gRPC ports on the host
 #   RAFTLOG_HTTP_PORT_1, _2, _3   the HTTP ports on the host
 #   RAFTLOG_BASE                  the base image; see the Dockerfile
@@ -50,6 +51,7 @@ services:
       - --http=0.0.0.0:7080
       - --insecure # the network of these containers is trusted, and ports are published on loopback only
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
+      - --accept-code=${RAFTLOG_ACCEPT:-}
     ports: ["127.0.0.1:${RAFTLOG_PORT_1:-7001}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_1:-7081}:7080"]
     volumes: ["n1:/data"]
 
@@ -65,6 +67,7 @@ services:
       - --http=0.0.0.0:7080
       - --insecure
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
+      - --accept-code=${RAFTLOG_ACCEPT:-}
     ports: ["127.0.0.1:${RAFTLOG_PORT_2:-7002}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_2:-7082}:7080"]
     volumes: ["n2:/data"]
 
@@ -80,6 +83,7 @@ services:
       - --http=0.0.0.0:7080
       - --insecure
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
+      - --accept-code=${RAFTLOG_ACCEPT:-}
     ports: ["127.0.0.1:${RAFTLOG_PORT_3:-7003}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_3:-7083}:7080"]
     volumes: ["n3:/data"]
 

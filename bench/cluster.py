@@ -31,6 +31,7 @@ class RaftlogNodes(ProcessGroup):
         *,
         watched: bool = False,
         source: pathlib.Path | None = None,
+        working_directory: pathlib.Path | None = None,
     ) -> None:
         """Configure the cluster without starting it.
 
@@ -38,6 +39,7 @@ class RaftlogNodes(ProcessGroup):
             flags: extra arguments for `raftlog serve`.
             watched: record event loop stalls, which `gaps` returns.
             source: the checkout whose code the nodes run.
+            working_directory: where the nodes find the module of a state machine.
         """
         super().__init__(directory, profiles)
         self._flags = flags
@@ -45,6 +47,7 @@ class RaftlogNodes(ProcessGroup):
         self._names: dict[str, str] = {}
         self._watched = watched
         self._source = source
+        self._working_directory = working_directory
 
     def start(self) -> None:
         for number, port in enumerate(reserve_ports(self._count), 1):
@@ -59,8 +62,17 @@ class RaftlogNodes(ProcessGroup):
         file = self._directory / f"{self._names[address]}.gaps"
         return [gap for gap in read_gaps(file) if gap.ended > begin]
 
+    def log_lines(self, address: str) -> list[str]:
+        """Return what a node's latest process has logged."""
+        return (self._directory / f"{self._names[address]}.stderr").read_text().splitlines()
+
+    def stop_node(self, address: str) -> None:
+        """Stop a node with SIGTERM, and wait until it has exited."""
+        self._nodes[address].terminate()
+        self._nodes[address].wait()
+
     def restart(self, address: str) -> None:
-        """Restart a node that was killed."""
+        """Restart a node that was killed or stopped."""
         self._start(self._names[address], address)
 
     def join(self) -> str:
@@ -79,7 +91,9 @@ class RaftlogNodes(ProcessGroup):
         watch = ("bench.watched", str(self._directory / f"{name}.gaps")) if self._watched else ()
         command = python(*watch, "raftlog", *arguments, *self._flags, *flags, profile=self._profile_of(name))
         self._names[address] = name
-        self._nodes[address] = Child(name, command, self._directory / f"{name}.stderr", self._source)
+        self._nodes[address] = Child(
+            name, command, self._directory / f"{name}.stderr", self._source, self._working_directory
+        )
 
 
 async def initialise_cluster(addresses: tuple[str, ...], tls: TlsFiles | None = None) -> str:

@@ -29,7 +29,12 @@ class Child:
     """A child process that prints lines, and ends when its standard input is closed."""
 
     def __init__(
-        self, name: str, command: Sequence[str], errors: pathlib.Path, source: pathlib.Path | None = None
+        self,
+        name: str,
+        command: Sequence[str],
+        errors: pathlib.Path,
+        source: pathlib.Path | None = None,
+        working_directory: pathlib.Path | None = None,
     ) -> None:
         """Start the process with its standard error in `errors`. If `source` is set, import modules from that
         checkout.
@@ -43,7 +48,7 @@ class Child:
                 stdout=subprocess.PIPE,
                 stderr=stderr,
                 bufsize=0,
-                cwd=source,  # a node looks for its state machine in the working directory first
+                cwd=working_directory or source,  # a node looks for its state machine there first
                 # gRPC writes a line about every connection that its peer closes.
                 env={
                     **os.environ,

@@ -66,6 +66,7 @@ spec:
             - --http=0.0.0.0:7080
             - --tls-mutual
             - --machine=statemachines.kv:KeyValue
+            # Add --accept-code=results to deploy code that changes what your commands do.
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -97,8 +98,8 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            # For a state of up to 500 MB in memory. A snapshot needs up to three copies of the state, and a container
-            # that exceeds its limit is killed as a whole.
+            # For a state of up to 500 MB in memory. A snapshot or a deployment needs up to three copies of the state,
+            # and a container that exceeds its limit is killed as a whole.
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
           volumeMounts:

@@ -9,7 +9,7 @@ from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Dura
 from jepsen_like.injection.targets import named_nodes
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.real.handles import ActiveFault, Application, Chaos, Endpoints, Handles
-from jepsen_like.real.raft_cluster import RaftCluster
+from jepsen_like.real.raft_cluster import Given, RaftCluster
 from raftlog import Client
 from raftlog.machine.shard_key import ShardKey
 
@@ -109,6 +109,9 @@ class AsyncRaftCluster(_AsyncEndpoints, ClusterFaults[AsyncFault]):
 
     async def split(self, shards: int, *, machine: str = "", replicas: int = 0) -> None:
         await asyncio.to_thread(self.blocking.split, shards, machine=machine, replicas=replicas)
+
+    async def deploy(self, to: Given | None = None, *, accept_code: str = "results") -> None:
+        await asyncio.to_thread(self.blocking.deploy, to, accept_code=accept_code)
 
     async def remove_node(self, node: str) -> str:
         return await asyncio.to_thread(self.blocking.remove_node, node)

@@ -89,6 +89,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """The addresses of the cluster in which a node with an empty directory replaces the member of its name."""
     checks_classes: bool = False
     """Whether the node compares a changed class with its predecessor, as `raftlog serve` does."""
+    accept_code: str = ""
+    """The value of `raftlog serve --accept-code`."""
     timing: dict[str, int] = {}
     """The fields of `Settings` that differ from the defaults."""
     outside: tuple[str, ...] = ()

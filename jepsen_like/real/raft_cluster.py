@@ -132,6 +132,27 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         self._is_split = True
         self._wait(self._cluster.split(name, shards, replicas))
 
+    def deploy(self, to: Given | None = None, *, accept_code: str = "results") -> None:
+        """Restart the nodes one at a time with changed code, and wait until that code is in force.
+
+        Clients keep working meanwhile. While a fault is in effect, the method does not wait for the new code.
+
+        Args:
+            to: the class that replaces the class of the same `name`. By default the nodes keep their classes, and
+                import the files as they are now.
+            accept_code: the value of `raftlog serve --accept-code`. With "", a node rejects code that changes what
+                recent commands do.
+
+        Raises:
+            HostFailed: a node has rejected the code, and the message says why. The other nodes keep running. The
+                node runs its former class again if `to` was given; otherwise fix the files and deploy again.
+
+        Example:
+            raft_cluster.deploy(FixedShop)
+        """
+        self.timeline.note("deploy new code")
+        self._wait(self._faults.deploy(to, accept_code))
+
     # -- members
 
     def remove_node(self, node: str) -> str:

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from bench import (
     against,
+    deployments,
     failover,
     groups,
     growth,
@@ -193,3 +194,13 @@ def test_splits_lose_nothing_while_leaders_are_killed(tmp_path: Path) -> None:
     steps = run_for_json(tmp_path, splitting.main, "--keys 100000")
     assert [step["shards"] for step in steps] == [4, 12, 4, 12]
     assert sum(step["kills"] for step in steps) > 0
+
+
+@pytest.mark.accept
+def test_deployments_are_measured_beside_restarts(tmp_path: Path) -> None:
+    (result,) = run_for_json(tmp_path, deployments.main, f"{ROOT} --entries 100 --rows dataclass --rounds 1")
+    assert (
+        result["ratio"]["median"]
+        == result["deployment"][0]["seconds"] / result["restart_there"][0]["seconds"]
+    )
+    assert result["restart"][0]["seconds"] > 0

@@ -28,6 +28,7 @@ from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
 from raftlog import Client
+from raftlog.admin.deployments import why_not_in_force, why_rejected
 from raftlog.admin.group_view import group_views
 from raftlog.admin.json_calls import list_methods
 from raftlog.admin.redundancy import wait_for_verdict
@@ -352,12 +353,31 @@ class FaultController:
             status = (await self.cluster.statuses()).get(host.name)
             if status is not None and any(may_cut_off(each.faults, host.name) for each in self.active):
                 return True
+            if status is not None and why_rejected(status):
+                return True
             return not host.runs or (status is not None and status.serving and not status.why_not_ready)
 
         await self.cluster.until(f"{host.name} is ready", has_settled, HEAL_SECONDS)
         return (host.exit_code or 0) <= 0
 
     # -- upgrades
+
+    async def deploy(self, to: type | str | None, accept_code: str) -> None:
+        """Restart the members one at a time, with a new class or else the present files, and wait for the switch."""
+        members, self.is_upgraded = self.cluster.members, True
+        for host in members:
+            host.setting = replace(host.setting, accept_code=accept_code)
+        try:
+            if to is not None:
+                await self._upgrade(members, *self._machine_for(to))
+                return
+            for host in members:
+                if reason := await self._restart(host):
+                    raise HostFailed(f"{host.name} has rejected the new code:\n{reason}")
+            await self._wait_until_in_force()
+        finally:
+            for host in members:
+                host.setting = replace(host.setting, accept_code="")
 
     def _machine_for(self, new: type | str) -> tuple[str, str]:
         """Return the name of the state machine that a new class is for, and the class as `module:Class`."""
@@ -384,31 +404,59 @@ class FaultController:
                 host.setting = replace(old, machine=spec)
             else:
                 host.setting = replace(old, further_machines=old.further_machines | {name: spec})
-            if not self.is_kept_down(host):
-                await wait_for_verdict(
-                    self.cluster.operator, self.cluster.addresses, [host.name], wait=_ELECTION_SECONDS
-                )
+            if reason := await self._restart(host):
+                host.setting = old
                 await host.stop()
-                if not await self._start_until_ready(host):
-                    reason, host.setting = host.last_words(), old
-                    await self._start_until_ready(host)
-                    raise HostFailed(
-                        f"{host.name} has rejected {spec}, and runs its former class again:\n{reason}"
-                    )
+                await self._start_until_ready(host)
+                raise HostFailed(
+                    f"{host.name} has rejected {spec}, and runs its former class again:\n{reason}"
+                )
             self.cluster.machines[name], self.is_upgraded = spec, True
+        if not self._hosts_without(name, spec):
+            await self._wait_until_in_force()
         for proxies in self.applications.values():
             proxies.traffic.queries = set()
+
+    async def _restart(self, host: Host) -> str:
+        """Restart a node once it may stop, unless a fault keeps it down. Return why it rejects its code, or ""."""
+        if self.is_kept_down(host):
+            return ""
+        operator, addresses = self.cluster.operator, self.cluster.addresses
+        await wait_for_verdict(operator, addresses, [host.name], wait=_ELECTION_SECONDS)
+        await host.stop()
+        if not await self._start_until_ready(host):
+            return host.last_words()
+        status = (await self.cluster.statuses()).get(host.name)
+        return "" if status is None else why_rejected(status)
+
+    async def _wait_until_in_force(self) -> None:
+        """Wait until all nodes serve with their own code, unless a fault may prevent that."""
+        members = self.cluster.members
+        faulty = [each for each in self.active if not isinstance(each.faults[0], faults.RollingUpgrade)]
+        if faulty or not all(host.runs and not host.paused for host in members):
+            return
+
+        async def is_in_force() -> bool:
+            statuses = (await self.cluster.statuses()).values()
+            return sum(status.serving for status in statuses) == len(members) and not why_not_in_force(
+                statuses
+            )
+
+        await self.cluster.until("the new code is in force", is_in_force, HEAL_SECONDS)
 
     async def _finish_upgrade(self, name: str) -> None:
         """Give all nodes the class of the latest upgrade, which may have been a rollback."""
         spec = self.cluster.machines[name]
-        behind = [
+        await self._upgrade(self._hosts_without(name, spec), name, spec)
+
+    def _hosts_without(self, name: str, spec: str) -> list[Host]:
+        """Return the members that start the state machine `name` with another class than `spec`."""
+        return [
             host
             for host in self.cluster.members
             if (host.setting.further_machines | {host.setting.machine_name: host.setting.machine}).get(name)
             != spec
         ]
-        await self._upgrade(behind, name, spec)
 
     # -- helpers
 

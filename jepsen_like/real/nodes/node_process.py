@@ -8,7 +8,7 @@ import asyncio
 import os
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
@@ -35,7 +35,10 @@ from jepsen_like.real.nodes.faulty_disk import FaultyDisk
 from jepsen_like.real.outside_calls import redirect_outside_calls
 from raftlog.admin import Joining
 from raftlog.admin.bootstrap import InitialCluster
+from raftlog.core.ids import GroupId
 from raftlog.core.settings import Settings
+from raftlog.machine.applying.sources import pinned_imports
+from raftlog.node.codes import Codes
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import load_further_machine, load_machine
@@ -58,10 +61,13 @@ DISKS: Mapping[str, DiskFactory] = {
 
 
 class _CheckingPorts(Ports):
-    """Checks changed classes, although the server takes a disk with faults for a simulated one."""
+    """Checks and deploys changed classes, although the server takes a disk with faults for a simulated one."""
 
     def sources_folder(self, folder: Path | None) -> Path:
         return self._options.data_dir
+
+    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
+        return super().codes(self._options.data_dir, on_in_force)
 
 
 class NodeProcess:
@@ -111,6 +117,7 @@ class NodeProcess:
             further_machines={
                 name: load_further_machine(spec) for name, spec in setting.further_machines.items()
             },
+            accept_code=setting.accept_code,
             disk_factory=self._open_disk,
             failpoints=self._failpoints,
             routes=setting.routes,
@@ -203,7 +210,7 @@ def main(node: type[NodeProcess] = NodeProcess) -> None:
         NODES[setting.broken]()
     process = node(setting)
     redirect_outside_calls(setting.outside, setting.outside_socket)
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with pinned_imports(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         try:
             runner.run(process.run())
         except* CannotServe as errors:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -76,6 +77,7 @@ class Deployment:
         self._python = python
         self.remaining_splits = [2, 4]
         """The numbers of shards that `CELLS` has yet to reach. Endless splits would look like a leak."""
+        self._build = cells.BUILD
         self._certificates = directory / "certs"
         self._contexts: dict[tuple[str, bool], ssl.SSLContext] = {}
         self.tokens = {name: f"raftlog_{secrets.token_urlsafe()}" for name in TOKENS}
@@ -189,6 +191,17 @@ class Deployment:
         for node in self.all_nodes:
             node.is_serving = False
         await asyncio.gather(*(node.program.stop() for node in self.all_nodes))
+
+    def install_next_build(self) -> int:
+        """Change the code of `CELLS` in the nodes' files, approve its changed results, and return its `BUILD`."""
+        if self._build == cells.BUILD:
+            for node in self.nodes:
+                with (self.directory / f"{node.name}.toml").open("a") as config:
+                    config.write('accept-code = "results"\n')
+        self._build += 1
+        module = self.directory / "cells.py"
+        module.write_text(re.sub(r"(?m)^BUILD = \d+", f"BUILD = {self._build}", module.read_text()))
+        return self._build
 
     async def wait_until_ready(self, node: Node) -> None:
         """Wait until a node's `/readyz` returns 200. Raises Violation."""

@@ -116,9 +116,9 @@ class Campaign:
         current = self._versions[-1]
         if current.has_typo or number % 6 == 1:
             return current._replace(tax=number, has_typo=not current.has_typo)
-        if self._random.random() < 0.3:
+        if number % 6 == 4 or self._random.random() < 0.2:
             return self._random.choice([each for each in self._versions if each.terms != current.terms])
-        return current._replace(**{self._random.choice(["tax", "rate", "fee", "bonus"]): number})
+        return current._replace(**{self._random.choice(["rate", "fee", "bonus"]): number})
 
     async def _restart(self, node: int, *, wipe: bool) -> None:
         """Restart a node as the manual says: wait for `may-stop` before, and for readiness afterwards."""

@@ -1,6 +1,6 @@
 """The disturbances of a rehearsal. To add a disturbance, write a function and list it in `DISTURBANCES`.
 
-- `operations`: certificate renewals, rolling restarts, splits and an archiver's odd report.
+- `operations`: certificate renewals, rolling restarts, deployments, splits and an archiver's odd report.
 - `connections`: storms, and connections that break.
 - `malformed`: malformed requests on every port. `oversized` has the requests that exceed a limit.
 - `wire`: a TLS connection that can break at any byte. `requests` has valid requests as bytes.
@@ -62,5 +62,6 @@ DISTURBANCES: Mapping[str, Disturbance] = {
     "archive-gap": Disturbance(operations.report_archive_gap, TRAFFIC),
     "certificate-renewal": Disturbance(operations.renew_certificates, RENEWALS),
     "rolling-restart": Disturbance(operations.restart_nodes, RESTARTS),
+    "new-code": Disturbance(operations.deploy_code, RESTARTS),
     "split": Disturbance(operations.split_shards, SPLITS),
 }

@@ -10,12 +10,15 @@ from random import Random
 
 import msgspec
 
+from jepsen_like.real.rehearsal.cells import Cells
 from jepsen_like.real.rehearsal.configuration import CELLS
 from jepsen_like.real.rehearsal.deployment import PORTS, Deployment, Node, until
 from jepsen_like.real.rehearsal.disturbances.wire import Target, connect
 from jepsen_like.real.rehearsal.monitor import check_metrics
 from jepsen_like.real.rehearsal.report import Violation
+from raftlog import CallFailed, CallUnknown, Client
 from raftlog.admin import Operator, Refused, Unreachable
+from raftlog.admin.deployments import why_not_in_force
 from raftlog.admin.values import ArchiveGap, ArchiveHealth, ArchiveReport
 from raftlog.cli.exit_codes import Exit
 from raftlog.core.ids import META_GROUP, ClusterId
@@ -70,6 +73,35 @@ async def restart_nodes(deployment: Deployment, random: Random) -> int:
             for node in deployment.nodes:
                 tasks.create_task(poll(node, restarting))
     return len(deployment.nodes)
+
+
+async def deploy_code(deployment: Deployment, random: Random) -> int:
+    """Deploy code that changes what a command of the user's class does, and check that earlier commands stay."""
+    name, builds = f"stamp-{random.randrange(4)}", list[int]()
+
+    async def is_stamped() -> bool:
+        with suppress(CallFailed, CallUnknown):
+            async with Client(
+                deployment.addresses(), tls=deployment.tls_files("app"), machine=CELLS
+            ) as client:
+                builds[:] = await client.call(Cells.stamp, name)
+                return True
+        return False
+
+    async def is_in_force() -> bool:
+        async with Operator(deployment.tls_files("ops")) as operator:
+            return not why_not_in_force((await operator.statuses(deployment.addresses())).values())
+
+    await until("a command runs under the old code", is_stamped)
+    before, build = list(builds), deployment.install_next_build()
+    await restart_nodes(deployment, random)
+    await until("the new code is in force", is_in_force)
+    await until("a command runs under the new code", is_stamped)
+    if builds[: len(before)] != before or builds[-1] != build:
+        raise Violation(
+            f"the builds of {name} were {before} before build {build} was deployed, and are {builds}"
+        )
+    return 1
 
 
 async def split_shards(deployment: Deployment, random: Random) -> int:
