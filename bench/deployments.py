@@ -63,7 +63,7 @@ class Rows(Machine):
         for number in range(first, first + min(count, {limit})):
             self.rows[f"row-{{number:08}}"] = Row(owner=f"owner-{{number:08}}", amount=amount, is_open=True)
 """
-"""Versions differ in a limit that no command reaches, so that every release accepts the change."""
+"""Versions differ in a limit that no command reaches, so that the nodes need no `--accept-code`."""
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -82,7 +82,6 @@ class Result(msgspec.Struct, frozen=True):
     deployment: list[Wait]
     restart: list[Wait]
     """Rolling restarts with unchanged code."""
-    deployment_there: list[Wait]
     restart_there: list[Wait]
     ratio: Range
     """A deployment here, divided by a restart there in the same round."""
@@ -168,16 +167,16 @@ def _timeline(log: Sequence[str], began: float, ended: float) -> list[str]:
 
 async def measure(here: Subject, there: Subject, rows: str, entries: int, rounds: int) -> Result:
     """Fill both clusters, and alternate between their restarts and deployments."""
-    cases = (here, True), (here, False), (there, True), (there, False)
+    cases = (here, True), (here, False), (there, False)
     waits: list[list[Wait]] = [[] for _ in cases]
     for subject in here, there:
         await subject.fill(entries)
     for _ in range(rounds):
         for (subject, changes_code), results in zip(cases, waits, strict=True):
             results.append(await subject.restart(entries, changes_code=changes_code))
-    deployment, restart, deployment_there, restart_there = waits
+    deployment, restart, restart_there = waits
     ratio = range_of(a.seconds / b.seconds for a, b in zip(deployment, restart_there, strict=True))
-    return Result(rows, entries, deployment, restart, deployment_there, restart_there, ratio)
+    return Result(rows, entries, deployment, restart, restart_there, ratio)
 
 
 @command()
@@ -202,8 +201,8 @@ def main(
 ) -> None:
     """Measure the longest wait of a write while three nodes restart one at a time, with and without a changed class.
 
-    The nodes of CHECKOUT do the same in alternating rounds. Create it with `git worktree add --detach ../before
-    COMMIT`. The ratio divides a deployment here by a restart with unchanged code there.
+    The nodes of CHECKOUT restart with an unchanged class in alternating rounds, and the ratio divides a deployment
+    here by a restart there. Create a checkout with `git worktree add --detach ../before COMMIT`.
     """
     if not (checkout / "raftlog" / "__main__.py").is_file():
         raise click.BadParameter(f"{checkout} is not a raftlog checkout: it has no raftlog/__main__.py")
@@ -219,10 +218,10 @@ def main(
                 stack.enter_context(here.nodes)
                 stack.enter_context(there.nodes)
                 results.append(uvloop.run(measure(here, there, kind, count, rounds)))
-    figures = ["entries", "deployment", "restart", "deployment there", "restart there", "ratio"]
+    figures = ["entries", "deployment", "restart", "restart there", "ratio"]
     shown = table("The longest wait of a write in seconds; medians of the rounds", ["rows"], figures)
     for result in results:
-        cases = result.deployment, result.restart, result.deployment_there, result.restart_there
+        cases = result.deployment, result.restart, result.restart_there
         medians = (f"{statistics.median(wait.seconds for wait in waits):.3f}" for waits in cases)
         shown.add_row(result.rows, f"{result.entries:,}", *medians, f"{result.ratio.median:.2f}")
     print_result(results, [shown], wants_json=wants_json)
