@@ -160,7 +160,7 @@ def _timeline(log: Sequence[str], began: float, ended: float) -> list[str]:
         stamp, _, event = line.partition(" ")
         if stamp.startswith("timestamp="):
             at = datetime.fromisoformat(stamp.removeprefix("timestamp=")).timestamp()
-            if began - _PAUSE <= at <= ended:
+            if began - 5 * _PAUSE <= at <= ended:
                 events.append((at - began, event))
     return [f"{at:6.3f} {event}" for at, event in sorted(events)]
 
