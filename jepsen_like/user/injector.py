@@ -23,6 +23,7 @@ from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.application_links import ApplicationLinks
 from jepsen_like.user.user_workload import UserWorkload
 from raftlog.admin.redundancy import NoSuchNode, wait_for_verdict
+from raftlog.core.deployment import Stage
 from raftlog.core.ids import Micros
 from raftlog.machine.naming import MachineFlag
 from raftlog.server import load_machine
@@ -387,8 +388,12 @@ class Injector:
         host.start()
         await self._until(
             f"{host.name} is ready",
-            lambda: bool(host.lost_reason or (host.node and not host.node.why_not_ready())),
+            lambda: bool(
+                host.lost_reason or _why_rejected(host) or (host.node and not host.node.why_not_ready())
+            ),
         )
+        if reason := _why_rejected(host):
+            raise Violation("test", f"{host.name} rejects the class: {reason}")
 
     # -- tasks
 
@@ -416,6 +421,12 @@ class Injector:
     async def _until(self, description: str, holds: Callable[[], bool]) -> None:
         if not await self._world.wait_until(_TIMEOUT, holds):
             raise Violation("test", f"timed out waiting until {description}: another fault may prevent that")
+
+
+def _why_rejected(host: Host) -> str:
+    """Return why the class of a host cannot take over one of its states, or ""."""
+    deployers = [] if (node := host.node) is None else [node.replica(group).deployer for group in node.groups()]
+    return next((deployer.problem for deployer in deployers if deployer.stage is Stage.FAILED), "")
 
 
 async def _expire_after(loss: Loss, links: ApplicationLinks) -> None:

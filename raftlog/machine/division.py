@@ -56,6 +56,13 @@ def unwrapped_class(machine: type[StateMachine]) -> type[StateMachine]:
     return getattr(machine, "_wrapped_class", machine)
 
 
+def unwrapped(machine: StateMachine) -> StateMachine:
+    """Return the instance of `unwrapped_class` within a state machine."""
+    while unwrapped_class(type(machine)) is not type(machine):
+        machine = vars(machine)["inner"]
+    return machine
+
+
 def declares_division(machine: type[StateMachine]) -> bool:
     """Return whether a class has any mark or hook, apart from a hook that it inherits from a ready-made class."""
     return bool(_marked_attributes(machine)) or any(
@@ -107,8 +114,7 @@ def why_not_divisible(machine: type[StateMachine]) -> str | None:
 
 def keep_keys(machine: StateMachine, owns: Owns) -> None:
     """Remove the other children's keys from a state. Raises NotDivisible, or whatever the class raises."""
-    while unwrapped_class(type(machine)) is not type(machine):
-        machine = vars(machine)["inner"]
+    machine = unwrapped(machine)
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
     for name in attributes_marked(type(machine), ByKey):

@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.snapshots.retention import Retention
 from raftlog.testing.network import NetworkConditions
 from tests.docs.pages import python_blocks
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.virtual_time
 OFTEN = Retention(entries=40, keep_entries=5)
 
 
-UPGRADE_TEST, ACCOUNT, JOBS, MIGRATION = python_blocks("docs/class-upgrades.md")
+UPGRADE_TEST, JOBS, MIGRATION = python_blocks("docs/class-upgrades.md")
 WITH_A_NEW_FIELD = JOBS.replace("    id: int\n", "    id: int\n    priority: int = 0\n").replace(
     "Job(self.last)", "Job(self.last, priority=self.last % 3)"
 )
@@ -73,7 +73,7 @@ async def restart_with(world: SimulatedCluster, machine: type[StateMachine], hos
 @pytest.mark.slow
 async def test_a_class_is_changed_and_reverted_under_load(steps):
     first, second, third = steps
-    world = SimulatedCluster(5, machine=first.Jobs, weather=NetworkConditions(), retention=OFTEN)
+    world = SimulatedCluster(5, machine=first.Jobs, weather=NetworkConditions(), retention=OFTEN, names_code=True)
     await world.start()
     await wait_for_leader(world)
     taken = []
@@ -116,9 +116,3 @@ def test_the_migration_example_passes_the_upgrade_test(import_source):
     old.take()
     new.migrate(old)
     assert new.open == {1: 0}
-
-
-def test_a_command_changes_its_behavior_with_the_version(import_source):
-    account = import_source("docs_account", f"{JOBS}\n\n{ACCOUNT}").Account()
-    assert account.withdraw(Context(version=2), 5) == 0
-    assert account.withdraw(Context(version=1), 5) == -5

@@ -72,6 +72,15 @@ TORN_WRITES = single_node(
 )
 # Without faults, a producer keeps its epoch for several transactions, which its late requests then meet.
 LONG_EPOCHS = single_node(seconds=1, seed=2, machine="topics", workload=replace(LIGHT, rate=300.0))
+# The nodes restart with code that counts differently.
+DEPLOYMENT = replace(
+    plan(
+        *(ChangeClass(at=number * SECOND, node=f"n{number}", down=100_000, to=1) for number in (1, 2, 3)),
+        span=4 * SECOND,
+        snapshot=Snapshotting(entries=5, takes=(1_000,)),
+    ),
+    workload=replace(LIGHT, rate=15.0, others=0.8),
+)
 
 PLANS = {
     "torn_tail_is_left": TORN_WRITES,
@@ -91,15 +100,9 @@ PLANS = {
         seconds=9,
         workload=LARGE_WRITES,
     ),
-    # The nodes switch to code that counts differently, each at another index.
-    "state_of_earlier_code_is_kept": replace(
-        plan(
-            *(ChangeClass(at=number * SECOND, node=f"n{number}", down=100_000, to=1) for number in (1, 2, 3)),
-            span=4 * SECOND,
-            snapshot=Snapshotting(entries=5, takes=(1_000,)),
-        ),
-        workload=replace(LIGHT, rate=15.0, others=0.8),
-    ),
+    "replay_with_the_new_code": DEPLOYMENT,
+    # A log of the last release names no code, so each node switches at another index.
+    "state_of_earlier_code_is_kept": replace(DEPLOYMENT, last_release=("n1", "n2", "n3")),
     "further_groups_keep_removed_voters": replace(
         plan(
             AddGroup(at=1, name="a"),

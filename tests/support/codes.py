@@ -1,6 +1,7 @@
 """A `Codes` port for `SimulatedCluster`, in which a class's name is its identity."""
 
 import xxhash
+from msgspec.structs import replace
 
 from raftlog.core.deployment import Code
 from raftlog.machine.applying.old_state import OldCodeUnusable
@@ -26,7 +27,8 @@ class HostCodes:
         self.dropped: list[bytes] = []
 
     def code_of(self, make):
-        self.stored[code := code_named(make.__name__, **self.modules)] = make
+        logic = xxhash.xxh32_intdigest(f"{make.__module__}:{make.__name__}".encode())
+        self.stored[code := replace(code_named(make.__name__, **self.modules), logic=logic)] = make
         return code
 
     def is_accepted(self, code):

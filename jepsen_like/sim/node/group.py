@@ -71,7 +71,7 @@ class SimGroup:
         """Make this new group a child, whose log continues after its parent's seal."""
         seal = split.seal_of(parent.id)
         assert seal is not None, f"{split} has not started the children of group {parent.id}"
-        birth = self.listed and self.listed.birth
+        birth = None if self.listed is None else self.listed.birth
         assert birth is not None, f"group {self.id} is no child"
         self.parent, parent.split = parent, split
         parent._born_with.add(birth.digest)

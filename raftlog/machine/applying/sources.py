@@ -10,7 +10,7 @@ import re
 import sys
 import sysconfig
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from importlib import import_module
 from importlib.abc import MetaPathFinder
@@ -266,17 +266,13 @@ def _encode(text: str) -> bytes:
 _pinned: dict[str, Source] = {}
 """The modules that are not imported yet."""
 _pin_count = 0
-_for_good = ExitStack()
 
 
 @contextmanager
 def pinned_imports(*sources: Source) -> Iterator[None]:
     """Within the block, import `sources`, and all that `find_sources` reads, from their texts instead of the files."""
     global _pin_count  # noqa: PLW0603 - the import system belongs to the process
-    if not _pin_count:
-        sys.meta_path.insert(0, _finder)
-    _pin_count += 1
-    pin(sources)
+    _begin_pinning(sources)
     try:
         yield
     finally:
@@ -285,6 +281,14 @@ def pinned_imports(*sources: Source) -> Iterator[None]:
             _pinned.clear()
             with suppress(ValueError):
                 sys.meta_path.remove(_finder)
+
+
+def _begin_pinning(sources: Iterable[Source]) -> None:
+    global _pin_count  # noqa: PLW0603
+    if not _pin_count:
+        sys.meta_path.insert(0, _finder)
+    _pin_count += 1
+    pin(sources)
 
 
 def pin(sources: Iterable[Source]) -> None:
@@ -296,7 +300,7 @@ def pin(sources: Iterable[Source]) -> None:
 
 def pin_for_good(sources: Iterable[Source]) -> None:
     """Import these modules from their texts for the rest of the process."""
-    _for_good.enter_context(pinned_imports(*sources))
+    _begin_pinning(sources)
 
 
 def pinned_sources(machine: type) -> tuple[Source, ...]:

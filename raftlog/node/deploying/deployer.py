@@ -509,7 +509,7 @@ class Deployer:
     @property
     def _has_begun_with_switch(self) -> bool:
         """Whether this standby was elected right after crossing, so that its own class is about to take over."""
-        at, state = self.standby and self.standby.crossed, self._state
+        at, state = None if self.standby is None else self.standby.crossed, self._state
         return at is not None and at.term < state.term == state.log.term_at(at.index + 1)
 
     def _promotable_standbys(self, reports: dict[NodeId, CodeReport]) -> frozenset[NodeId]:

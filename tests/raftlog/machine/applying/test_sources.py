@@ -69,7 +69,7 @@ def test_a_dynamic_import_adds_the_whole_package(load):
 
 
 @pytest.mark.parametrize(
-    ("edit", "same_id", "same_logic"),
+    "edit, same_id, same_logic",
     [
         ({"unused": "X = 1\n"}, True, True),
         ({"settings": FILES["settings.py"].replace("'a'", "'b'")}, False, True),

@@ -70,7 +70,7 @@ def test_a_new_field_gets_its_default(old):
 
 
 @pytest.mark.parametrize(
-    ("machine", "dropped"),
+    "machine, dropped",
     [(rows_of(NarrowerRow), "Shop.rows[...].count"), (shop(rows=(dict[str, Row], dict)), "Shop.log")],
 )
 def test_a_removal_passes_and_is_reported_with_the_old_values(old, machine, dropped):
@@ -80,7 +80,7 @@ def test_a_removal_passes_and_is_reported_with_the_old_values(old, machine, drop
 
 
 @pytest.mark.parametrize(
-    ("machine", "problem"),
+    "machine, problem",
     [
         (rows_of(CappedRow), r"Shop.rows\[...\].count would change from 9 to 5"),
         (shop(rows=(dict[str, Row], dict), log=(set[int], set)), "Shop.log"),

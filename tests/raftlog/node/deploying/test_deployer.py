@@ -175,7 +175,7 @@ async def test_a_timer_fires_once_under_the_code_in_force_and_subscribers_miss_n
 
 
 @pytest.mark.parametrize(
-    ("machine", "reason"), [(Unreadable, "fees"), (WithoutPay, "a pending timer would fail")]
+    "machine, reason", [(Unreadable, "fees"), (WithoutPay, "a pending timer would fail")]
 )
 def test_a_class_that_cannot_take_over_leaves_the_old_code_serving(machine, reason):
     @till_test()

@@ -40,7 +40,7 @@ def test_a_constant_that_was_shared_must_be_equal():
 
 
 @pytest.mark.parametrize(
-    ("count", "options"),
+    "count, options",
     [
         (2, {"in_force": replace(IN_FORCE, per_host=("settings",))}),
         (2, {"in_force": code_named("Old")}),
