@@ -425,7 +425,9 @@ class Injector:
 
 def _why_rejected(host: Host) -> str:
     """Return why the class of a host cannot take over one of its states, or ""."""
-    deployers = [] if (node := host.node) is None else [node.replica(group).deployer for group in node.groups()]
+    deployers = (
+        [] if (node := host.node) is None else [node.replica(group).deployer for group in node.groups()]
+    )
     return next((deployer.problem for deployer in deployers if deployer.stage is Stage.FAILED), "")
 
 

@@ -56,7 +56,7 @@ def unwrapped_class(machine: type[StateMachine]) -> type[StateMachine]:
     return getattr(machine, "_wrapped_class", machine)
 
 
-def unwrapped(machine: StateMachine) -> StateMachine:
+def unwrapped_machine(machine: StateMachine) -> StateMachine:
     """Return the instance of `unwrapped_class` within a state machine."""
     while unwrapped_class(type(machine)) is not type(machine):
         machine = vars(machine)["inner"]
@@ -114,7 +114,7 @@ def why_not_divisible(machine: type[StateMachine]) -> str | None:
 
 def keep_keys(machine: StateMachine, owns: Owns) -> None:
     """Remove the other children's keys from a state. Raises NotDivisible, or whatever the class raises."""
-    machine = unwrapped(machine)
+    machine = unwrapped_machine(machine)
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
     for name in attributes_marked(type(machine), ByKey):

@@ -132,6 +132,7 @@ class Leader(Role):
         payload = NEW_HISTORY if state.log.last.index + 1 == state.membership.new_history_at else b""
         if state.prepared_switch is not None and state.prepared_switch[0] == state.log.last:
             payload += state.prepared_switch[1]
+            self._announced = state.log.last.index + 1
         self.term_start = self._create(EntryKind.NO_OP, payload).index
         self._heartbeat()
         return None
@@ -455,7 +456,8 @@ class Leader(Role):
         """Send a heartbeat without delay while followers wait for the commit of the driver's last no-op."""
         if 0 < self._announced <= self.state.committed:
             self._heartbeat()
-            if self.state.log.last.index > self._announced or not self.state.holds_log:
+            have_all = all(progress.match_index >= self._announced for progress in self.progress.values())
+            if have_all or self.state.log.last.index > self._announced:
                 self._announced = 0
 
     def _heartbeat_acked(self, message: HeartbeatAck, progress: Progress) -> None:

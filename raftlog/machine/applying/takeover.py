@@ -12,7 +12,7 @@ import msgspec
 
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.division import unwrapped
+from raftlog.machine.division import unwrapped_machine
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.saving.attributes import ClassState
@@ -70,7 +70,7 @@ class Takeover:
             SnapshotRefused: the class cannot restore the snapshot.
             StateLost: the class would lose or change a value, a pending timer or an unhandled event.
         """
-        attributes, saving = b"", unwrapped(self._applier.machine)._state
+        attributes, saving = b"", unwrapped_machine(self._applier.machine)._state
         if isinstance(saving, ClassState) and saving.by_name:
             state, attributes = self._restore_attributes(pieces)
         else:  # only the class knows what its bytes mean
@@ -94,7 +94,7 @@ class Takeover:
         changed = {name: self._changed_keys(name, rows[name]) for name in self._rows.keys() & rows.keys()}
         reduced = old | {name: _selected(old[name], rows[name], keys) for name, keys in changed.items()}
         state = self._applier.rebuild(write_stream(head, (tables, [_encode(reduced)])))
-        self._applier.run_isolated(self._compare, reduced, machine := unwrapped(state.machine))
+        self._applier.run_isolated(self._compare, reduced, machine := unwrapped_machine(state.machine))
         if not self._applier.run_isolated(self._merge_rows, machine, rows, changed):
             return self._restore_attributes(pieces)
         return state, content

@@ -28,7 +28,9 @@ class Till(Machine):
         return self.total
 """
 DOUBLING = TILL.replace("+= amount", "+= 2 * amount")
-UNABLE = TILL.replace("int = 0", "str = ''").replace("+= amount", "+= str(amount)").replace("n self.total", "n 0")
+UNABLE = (
+    TILL.replace("int = 0", "str = ''").replace("+= amount", "+= str(amount)").replace("n self.total", "n 0")
+)
 """A class that cannot read the state. Without a snapshot, the comparison at a node's start does not notice that."""
 
 

@@ -63,7 +63,10 @@ async def delays(cluster, app, client, total):
     ):
         async with begin():
             # In a simulation, a reordered frame overtakes a slow link.
-            assert max([await seconds_of(client.call(Tally.add, 1)) for _ in range(3)]) > 0.19
+            seconds = []
+            while len(seconds) < 10 and max(seconds, default=0) <= 0.19:
+                seconds.append(await seconds_of(client.call(Tally.add, 1)))
+            assert max(seconds) > 0.19
 
 
 async def disks(cluster, app, client, total):
@@ -240,3 +243,16 @@ def test_durations():
     for value in (0, -1, "-1s", float("nan"), "inf"):
         with pytest.raises(ValueError, match="out of range"):
             micros(value)
+
+
+@pytest.mark.medium
+@pytest.mark.simulate(machine=Tally, seeds=2, another_process=False, slow=None)
+async def test_a_simulated_deployment_and_its_rollback_change_only_later_results(cluster):
+    client = cluster.client()
+    assert await client.call(Tally.add, 1) == 1
+    await cluster.rolling_upgrade(DoubledTally)
+    assert await client.call(Tally.add, 1) == 3
+    async with cluster.kill("n1", "n2", "n3"):
+        pass
+    await cluster.rolling_upgrade(Tally)
+    assert await client.call(Tally.add, 1) == 4

@@ -4,7 +4,7 @@ from raftlog.admin.values import ArchiveGap, ArchiveStatus, RecordGroupStatus, S
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
 from raftlog.core.group_list import GroupList, ListedGroup
-from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, GroupId, NodeId
+from raftlog.core.ids import Boot, ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import Placement
 from raftlog.core.split import Split
@@ -66,7 +66,7 @@ NODE = NodeStatus(
     http_url="http://a:3",
     machine="Counter",
     codes={
-        META_GROUP: CodeStatus(
+        GROUP.group: CodeStatus(
             in_force="a:A (1)",
             since=3,
             since_time=4,
