@@ -372,7 +372,7 @@ class FaultController:
                 await self._upgrade(members, *self._machine_for(to))
                 return
             for host in members:
-                if reason := await self._restart(host):
+                if reason := await self._restart_with_code(host):
                     raise HostFailed(f"{host.name} has rejected the new code:\n{reason}")
             await self._wait_until_in_force()
         finally:
@@ -404,7 +404,7 @@ class FaultController:
                 host.setting = replace(old, machine=spec)
             else:
                 host.setting = replace(old, further_machines=old.further_machines | {name: spec})
-            if reason := await self._restart(host):
+            if reason := await self._restart_with_code(host):
                 host.setting = old
                 await host.stop()
                 await self._start_until_ready(host)
@@ -417,7 +417,7 @@ class FaultController:
         for proxies in self.applications.values():
             proxies.traffic.queries = set()
 
-    async def _restart(self, host: Host) -> str:
+    async def _restart_with_code(self, host: Host) -> str:
         """Restart a node once it may stop, unless a fault keeps it down. Return why it rejects its code, or ""."""
         if self.is_kept_down(host):
             return ""
