@@ -260,7 +260,8 @@ def is_ready(node: object) -> bool:
 
 
 def note(text: str) -> None:
-    print(f"{datetime.now(UTC):%H:%M:%S.%f}"[:-3], text, flush=True)
+    sys.stdout.write(f"{datetime.now(UTC).time().isoformat('milliseconds')} {text}\n")
+    sys.stdout.flush()
 
 
 @pytest.fixture
