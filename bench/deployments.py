@@ -63,7 +63,7 @@ class Rows(Machine):
         for number in range(first, first + min(count, {limit})):
             self.rows[f"row-{{number:08}}"] = Row(owner=f"owner-{{number:08}}", amount=amount, is_open=True)
 """
-"""Versions differ in a limit that no command reaches, so that the nodes need no `--accept-code`."""
+"""Versions differ in a limit that no command reaches, so that every release accepts the change."""
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -82,8 +82,11 @@ class Result(msgspec.Struct, frozen=True):
     deployment: list[Wait]
     restart: list[Wait]
     """Rolling restarts with unchanged code."""
+    deployment_there: list[Wait]
     restart_there: list[Wait]
-    ratio: Range
+    to_deployment: Range
+    """A deployment here, divided by a deployment there in the same round."""
+    to_restart: Range
     """A deployment here, divided by a restart there in the same round."""
 
 
@@ -167,16 +170,21 @@ def _timeline(log: Sequence[str], began: float, ended: float) -> list[str]:
 
 async def measure(here: Subject, there: Subject, rows: str, entries: int, rounds: int) -> Result:
     """Fill both clusters, and alternate between their restarts and deployments."""
-    cases = (here, True), (here, False), (there, False)
+    cases = (here, True), (here, False), (there, True), (there, False)
     waits: list[list[Wait]] = [[] for _ in cases]
     for subject in here, there:
         await subject.fill(entries)
     for _ in range(rounds):
         for (subject, changes_code), results in zip(cases, waits, strict=True):
             results.append(await subject.restart(entries, changes_code=changes_code))
-    deployment, restart, restart_there = waits
-    ratio = range_of(a.seconds / b.seconds for a, b in zip(deployment, restart_there, strict=True))
-    return Result(rows, entries, deployment, restart, restart_there, ratio)
+    deployment, restart, deployment_there, restart_there = waits
+    to_deployment, to_restart = (
+        range_of(own.seconds / other.seconds for own, other in zip(deployment, baseline, strict=True))
+        for baseline in (deployment_there, restart_there)
+    )
+    return Result(
+        rows, entries, deployment, restart, deployment_there, restart_there, to_deployment, to_restart
+    )
 
 
 @command()
@@ -201,8 +209,8 @@ def main(
 ) -> None:
     """Measure the longest wait of a write while three nodes restart one at a time, with and without a changed class.
 
-    The nodes of CHECKOUT restart with an unchanged class in alternating rounds, and the ratio divides a deployment
-    here by a restart there. Create a checkout with `git worktree add --detach ../before COMMIT`.
+    The nodes of CHECKOUT do the same in alternating rounds. Create it with `git worktree add --detach ../before
+    COMMIT`. The ratios divide a deployment here by a deployment and by a restart there.
     """
     if not (checkout / "raftlog" / "__main__.py").is_file():
         raise click.BadParameter(f"{checkout} is not a raftlog checkout: it has no raftlog/__main__.py")
@@ -218,12 +226,21 @@ def main(
                 stack.enter_context(here.nodes)
                 stack.enter_context(there.nodes)
                 results.append(uvloop.run(measure(here, there, kind, count, rounds)))
-    figures = ["entries", "deployment", "restart", "restart there", "ratio"]
+    figures = [
+        "entries",
+        "deployment",
+        "restart",
+        "deployment there",
+        "restart there",
+        "to deployment",
+        "to restart",
+    ]
     shown = table("The longest wait of a write in seconds; medians of the rounds", ["rows"], figures)
     for result in results:
-        cases = result.deployment, result.restart, result.restart_there
+        cases = result.deployment, result.restart, result.deployment_there, result.restart_there
         medians = (f"{statistics.median(wait.seconds for wait in waits):.3f}" for waits in cases)
-        shown.add_row(result.rows, f"{result.entries:,}", *medians, f"{result.ratio.median:.2f}")
+        ratios = (f"{ratio.median:.2f}" for ratio in (result.to_deployment, result.to_restart))
+        shown.add_row(result.rows, f"{result.entries:,}", *medians, *ratios)
     print_result(results, [shown], wants_json=wants_json)
     for result in results if timeline and not wants_json else ():
         for wait in result.deployment:

@@ -200,7 +200,7 @@ def test_splits_lose_nothing_while_leaders_are_killed(tmp_path: Path) -> None:
 def test_deployments_are_measured_beside_restarts(tmp_path: Path) -> None:
     (result,) = run_for_json(tmp_path, deployments.main, f"{ROOT} --entries 100 --rows dataclass --rounds 1")
     assert (
-        result["ratio"]["median"]
+        result["to_restart"]["median"]
         == result["deployment"][0]["seconds"] / result["restart_there"][0]["seconds"]
     )
-    assert result["restart"][0]["seconds"] > 0
+    assert min(result["restart"][0]["seconds"], result["to_deployment"]["median"]) > 0
