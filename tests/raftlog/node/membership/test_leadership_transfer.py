@@ -14,7 +14,6 @@ from raftlog.machine.result import Kind
 from raftlog.node.membership.leadership_transfer import AskLeader, NewLeader, TransferFailed, TransferOutcome
 from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.retention import Retention
-from raftlog.storage.snapshots import Manifest
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer.codec import encode_frame
 from tests.support.cluster import (
@@ -183,9 +182,9 @@ async def test_no_transfer_to_a_node_that_restores_its_state(world: SimulatedClu
     there = asyncio.Event()
     rebuild = StateRestorer._rebuild
 
-    async def takes_long(restoring: StateRestorer, manifest: Manifest, attempt: int) -> RestoredState | None:
+    async def takes_long(restoring: StateRestorer, *arguments: object) -> RestoredState | None:
         await there.wait()
-        return await rebuild(restoring, manifest, attempt)
+        return await rebuild(restoring, *arguments)
 
     with patch.object(StateRestorer, "_rebuild", takes_long):
         await busy.crash()
