@@ -21,6 +21,8 @@ _LOGGED: Final = b"code:"
 
 Surroundings: TypeAlias = tuple[tuple[str, str], ...]
 """The names and versions of Python, and of the libraries, variables and data files that a class may use, sorted."""
+StoredNames: TypeAlias = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
+"""For each enum, command and object that is stored without names: its values or positions, each with its name."""
 
 
 class Code(msgspec.Struct, frozen=True, array_like=True):
@@ -91,6 +93,7 @@ class Switch(Record, frozen=True, tag=1):
     """An entry from which on `code` runs. If the state has crossed to other code, a mark directly precedes it."""
 
     code: Code
+    names: StoredNames = ()
 
 
 class Deployment(msgspec.Struct, frozen=True, array_like=True):
@@ -105,6 +108,13 @@ class Deployment(msgspec.Struct, frozen=True, array_like=True):
     """The surroundings in the last switch or record."""
     number: int = 1
     """The count of switches so far."""
+    names: StoredNames = ()
+
+
+def deployment_after(before: Deployment | None, entry: Entry, switch: Switch) -> Deployment:
+    """Return the deployment that the switch in `entry` begins."""
+    number = 1 if before is None else before.number + 1
+    return Deployment(switch.code, entry.index, entry.log_time, switch.surroundings, number, switch.names)
 
 
 def encode_record(record: Record) -> bytes:

@@ -949,6 +949,8 @@ class Replica:
         if (failed := self.applier.failed_migration) is not None:
             serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"
+            if self.applier.deployment is not None and self.applier.deployment.code.id:
+                remedy = "correct it, and deploy again"
             yield f"{failed}; {serves}: {remedy} (`raftlog docs class-upgrades#a-migration-that-fails`)"
         if self.apply_queue.reports.session_cleanup_warning:
             yield self.apply_queue.reports.session_cleanup_warning

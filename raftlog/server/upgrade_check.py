@@ -563,7 +563,7 @@ class MachineCheck:
         """If the old class cannot run, check the new class against the snapshot and the recorded results."""
         from raftlog.upgrade.process_comparison import ClassUnusable
 
-        if check.names_code or not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
+        if not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
             return
         history = self._history(wal, check.group, 0)
         recorded = _recorded_results(wal, check, self._seconds / len(self.groups))

@@ -127,6 +127,8 @@ class Comparison:
     def _find(self) -> BehaviorChange | None:
         ends = [0, len(self._commands)]
         old_run = self._replay(0, ends)
+        if old_run.has_failed_migration:  # its correction is meant to change what follows
+            return self.find_loss()
         try:
             new_run = self._replay(1, ends)
         except SnapshotRefused as error:

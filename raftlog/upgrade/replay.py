@@ -103,6 +103,7 @@ class Recording(msgspec.Struct):
     """The leaves of the state and of the query results at each checkpoint."""
     stopped: str = ""
     """The reason why the replay stopped early; empty if it completed."""
+    has_failed_migration: bool = False
 
 
 Chunks = Callable[[], Iterable[bytes | SharedFile]]
@@ -161,6 +162,7 @@ class Replayer:
             except ApplyStopped as stop:
                 recording.stopped = str(stop)
                 break
+        recording.has_failed_migration = applier.failed_migration is not None
         return recording
 
     def routes(self, bodies: list[bytes]) -> list[Route]:

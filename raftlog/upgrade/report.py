@@ -193,12 +193,18 @@ def types_changed(old: Schema, new: Schema) -> list[str]:
     """Describe the changes of enums, objects and attribute types that make the new version misread stored data."""
     changes = [text for pair in type_pairs(old, new) for text in _type_changes(*pair)]
     for name, kind in old.attributes.items():
-        if not has_same_structure(kind, new.attributes.get(name, kind)):
+        if not _is_extension(kind, new.attributes.get(name, kind)):
             changes.append(
                 f"the type of {new.name}.{name} has changed: raise `version`, name the `predecessor` and write"
                 " `migrate`"
             )
     return list(dict.fromkeys(changes))
+
+
+def _is_extension(old: TypeSchema, new: TypeSchema) -> bool:
+    """Return whether two types have the same structure, except for new fields with defaults."""
+    is_alike = old.kind == new.kind and old.parts.keys() <= new.parts.keys() <= {*old.parts, *new.defaults}
+    return is_alike and all(_is_extension(kind, new.parts[name]) for name, kind in old.parts.items())
 
 
 def _signature_changes(name: str, old: MethodSchema, new: MethodSchema | None) -> Iterator[str]:

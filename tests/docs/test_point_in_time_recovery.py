@@ -9,31 +9,17 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.real.raft_cluster import raft_cluster
-from raftlog import Archive, Machine, command, query
+from raftlog import Archive
 from statemachines.sql import Sql, Statement
 from tests.docs.pages import python_blocks
 from tests.docs.placeholders import run_section
+from tests.docs.shop import Shop
 from tests.raftlog.archive.archiver_process import succeed
 from tests.support.processes import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 PAGE = "point-in-time-recovery"
-
-
-class Shop(Machine):
-    stock: dict[str, int]
-
-    def __init__(self) -> None:
-        self.stock = {}
-
-    @command
-    def deliver(self, item: str, count: int) -> None:
-        self.stock[item] = count
-
-    @query
-    def left(self, item: str) -> int:
-        return self.stock[item]
 
 
 def test_the_past_is_queried_restored_and_replayed(

@@ -17,7 +17,16 @@ from typing import TypeVar, cast
 import msgspec
 import xxhash
 
-from raftlog.core.deployment import MARK, Code, Deployment, Marked, Record, Switch, record_in
+from raftlog.core.deployment import (
+    MARK,
+    Code,
+    Deployment,
+    Marked,
+    Record,
+    Switch,
+    deployment_after,
+    record_in,
+)
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import NO_GROUPS, GroupList
@@ -449,8 +458,7 @@ class Applier:
             self._check_digests(entry.index, record)
         deployment = self.deployment
         if isinstance(record, Switch):
-            number = 1 if deployment is None else deployment.number + 1
-            deployment = Deployment(record.code, entry.index, entry.log_time, record.surroundings, number)
+            deployment = deployment_after(deployment, entry, record)
         elif record is not None and deployment is not None:
             deployment = msgspec.structs.replace(deployment, surroundings=record.surroundings)
         if deployment is self.deployment and self._has_own_state:
@@ -605,6 +613,9 @@ class Applier:
             self._change_seal(change)
         elif entry.kind is EntryKind.NO_OP and entry.payload == MARK:
             self._mark()
+        elif self.failed_migration is not None and self.seal is None:
+            if self.deployment is not None and self.deployment.since == entry.index:
+                self._migrate(self.versions)  # the new code may have corrected the migration
 
     def _repair_timers(self, previous_level: int) -> None:
         """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""
@@ -661,8 +672,10 @@ class Applier:
             versions = Versions(versions.level, self.versions.command_version)
         previous, self.versions = self.versions, versions
         self._runner.set_level(versions.level)
-        if versions.command_version == previous.command_version:
-            return
+        if versions.command_version != previous.command_version:
+            self._migrate(versions)
+
+    def _migrate(self, versions: Versions) -> None:
         self._migrating = True
         try:
             machine = self.class_versions.migrate(self.machine, versions.command_version, versions.level)

@@ -6,64 +6,63 @@ whose name is computed.
 
 import ast
 import os
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cache
 from importlib import metadata
+from importlib.util import find_spec
 from pathlib import Path
-from types import ModuleType
 
 import xxhash
 
-from raftlog.machine.applying.fingerprint import modules_used_by, own_fingerprint, sources
+from raftlog.machine.applying.sources import BUNDLED, sources_of
 
 _MAX_NAME_LENGTH = 200
 _MAX_HASHED_BYTES = 16 << 20
 _MAX_ITEMS = 200
+_VERSION = re.compile(rb"""^__version__(?: *: *str)? *= *["']([!#-&(-~]+)["']""", re.MULTILINE)
 
 
 @cache
 def libraries(machine: type) -> Mapping[str, str]:
-    """Return the versions of the packages that the user's modules import, as they were at the first call."""
-    own = [module for module, _ in _own_sources(machine)]
-    used = {_package_of(other) for module in own for other in modules_used_by(module)}
-    used -= {"raftlog", "statemachines", *map(_package_of, own), *sys.stdlib_module_names}
-    return {package: _version_of(package) for package in sorted(used)}
+    """Return the versions of the packages that the user's modules may import, as they were at the first call."""
+    own = sources_of(machine).modules
+    used = {name.partition(".")[0] for source in own for name in source.imports}
+    used -= {*BUNDLED, *(source.name.partition(".")[0] for source in own), *sys.stdlib_module_names}
+    return {package: version for package in sorted(used) if (version := _version_of(package))}
 
 
 @cache
 def inputs(machine: type) -> Mapping[str, str]:
     """Return a hash of each environment variable and file that a string in the user's modules names."""
     found = {}
-    for module, source in _own_sources(machine):
-        for text in _strings_in(source):
+    for source in sources_of(machine).modules:
+        for text in _strings_in(source.text):
             # Two bytes show a change, and are too few to confirm a guess of a secret.
             if (value := os.environ.get(text)) is not None:
                 found[f"the environment variable {text}"] = _hash(os.fsencode(value))[:5]
-            for folder in (Path(module.__file__ or "").parent, Path()):
+            for folder in (Path(source.file).parent, Path()):
                 if content_hash := _hash_of_file(folder / text):
                     found[f"the file {text}"] = content_hash
     return dict(list(found.items())[:_MAX_ITEMS])
 
 
-def _own_sources(machine: type) -> list[tuple[ModuleType, str]]:
-    pairs = sources(machine) if own_fingerprint(machine) else []
-    return [pair for pair in pairs if _package_of(pair[0]) != "statemachines"]
-
-
-def _package_of(module: ModuleType) -> str:
-    return module.__name__.partition(".")[0]
-
-
 def _version_of(package: str) -> str:
-    # `getattr` could run a module's hook for deprecated names.
-    if isinstance(version := getattr(sys.modules.get(package), "__dict__", {}).get("__version__"), str):
-        return version
+    """Return a package's version or hash, or "" if it is missing. The result is the same before and after an import."""
+    try:
+        spec = find_spec(package)
+    except (ImportError, ValueError):
+        return ""
+    file = Path((spec and spec.origin) or "")
+    with suppress(OSError):
+        if file.suffix == ".py" and (found := _VERSION.search(file.read_bytes())):
+            return found[1].decode()
     try:
         return metadata.version(package)
     except (metadata.PackageNotFoundError, ValueError):
-        return _hash_of_file(Path(getattr(sys.modules.get(package), "__file__", None) or ""))
+        return _hash_of_file(file)
 
 
 def _strings_in(source: str) -> Iterator[str]:

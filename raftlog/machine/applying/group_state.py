@@ -97,6 +97,10 @@ def rebuild(
     # Restore into the class that wrote the snapshot. A migration happens at its own entry in the log, never here.
     class_version = head.machines[1][1]
     machine = class_versions.new_machine(class_version)
+    if type(machine).version < class_version <= class_versions.version:
+        raise SnapshotRefused(
+            f"the snapshot holds version {class_version} of {name}, and the class has no predecessor of that version"
+        )
     # The first section holds the built-in tables; the second holds the user's state machine.
     timers, outbox = Timers(), Outbox()
     other_chunks = restore_table(timers, is_chunk_of_timers, reader.parts())

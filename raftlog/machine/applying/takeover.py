@@ -4,7 +4,8 @@ A node takes over twice: in a rehearsal, and again while commands wait for the s
 checks only the rows of dicts and lists whose bytes have changed.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, repeat
 from typing import Any, NamedTuple, get_origin
 
@@ -12,6 +13,7 @@ import msgspec
 
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.stored_names import MovedNames
 from raftlog.machine.division import unwrapped_machine
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
@@ -20,6 +22,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader, write_stream
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
 
 _MAX_SHOWN = 60
@@ -75,9 +78,32 @@ class Takeover:
             state, attributes = self._restore_attributes(pieces)
         else:  # only the class knows what its bytes mean
             state = self._applier.rebuild(pieces)
-        for problem in self._applier.run_isolated(lambda: list(_unreadable_calls(state, self._applier))):
-            self._lose(problem)
+        self._applier.run_isolated(self._check_meaning, state)
         return TakenOver(state, list(self._dropped), attributes if self._dropped else b"")
+
+    def _check_meaning(self, state: RestoredState) -> None:
+        """Check that the class decodes pending timers and unhandled events, and reads no name as another."""
+        machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
+        values = [getattr(machine, name, None) for name in (machine._state.names if machine._state else ())]
+        for timer in state.timers.in_order():
+            if problem := machine.check(timer.call):
+                self._lose(f"a pending timer would fail: {problem}")
+            elif isinstance(machine, Machine):
+                with suppress(*USER_ERRORS):  # it lacks arguments whose defaults are added later
+                    values.append(machine._commands.decode(timer.call))
+        for name, handler in handlers_of(newest).items():
+            decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
+            for event in queue.events if (queue := state.outbox.queues.get(name)) else ():
+                try:
+                    values += [decoders[event.kind](event.body)] if event.kind in decoders else []
+                except USER_ERRORS as error:
+                    self._lose(
+                        f"an unhandled event {event.kind} would never reach {name}: {describe_error(error)}"
+                    )
+        if state.deployment is not None and (
+            problem := MovedNames(state.deployment.names, newest).find(values)
+        ):
+            self._lose(f"a stored {problem}")
 
     def _restore_attributes(self, pieces: Iterable[bytes | SharedFile]) -> tuple[RestoredState, bytes]:
         pieces = list(pieces)
@@ -178,21 +204,6 @@ class Takeover:
         if not self._accepts_loss:
             raise StateLost(problem)
         self._dropped[problem.partition(" would ")[0]] = None
-
-
-def _unreadable_calls(state: RestoredState, applier: Applier) -> Iterator[str]:
-    """Describe the pending timers and unhandled events that the class cannot decode."""
-    for timer in state.timers.in_order():
-        if problem := state.machine.check(timer.call):
-            yield f"a pending timer would fail: {problem}"
-    for name, handler in handlers_of(applier.class_versions.newest).items():
-        decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
-        for event in queue.events if (queue := state.outbox.queues.get(name)) else ():
-            try:
-                if event.kind in decoders:
-                    decoders[event.kind](event.body)
-            except USER_ERRORS as error:
-                yield f"an unhandled event {event.kind} would never reach {name}: {describe_error(error)}"
 
 
 def _has_independent_rows(machine: StateMachine, name: str) -> bool:

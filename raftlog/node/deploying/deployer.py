@@ -21,6 +21,7 @@ from raftlog.core.persistent_state import Recovered
 from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.stored_names import stored_names
 from raftlog.node.codes import Codes
 from raftlog.node.deploying.marks import Marks
 from raftlog.node.deploying.parts import ReplicaParts
@@ -94,7 +95,10 @@ class Deployer:
             state.prepared_switch = state.log.last, self._switch_to(self._applier.code, None)
 
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
-        return encode_record(Switch(None if crossing is None else crossing.marked, self._surroundings, code))
+        """Return the payload of a switch to a code that the node's own class may run."""
+        marked = None if crossing is None else crossing.marked
+        names = stored_names(self._applier.class_versions.newest) if code.id else ()
+        return encode_record(Switch(marked, self._surroundings, code, names))
 
     # -- standing by
 
@@ -471,7 +475,7 @@ class Deployer:
     def _lead(self, now: Micros) -> Crossing | None:
         state, standby = self._state, self.standby
         if self.switching is None:
-            self.switching = Switching(self._replica, self.marks, self._surroundings, self._on_event)
+            self.switching = Switching(self._replica, self.marks, self._switch_to, self._on_event)
         switching, timeout = self.switching, state.settings.election_timeout
         self._reports = {
             node: (report, at)

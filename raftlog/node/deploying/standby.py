@@ -5,7 +5,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from raftlog.core.deployment import MARK, Code, Crossing, Deployment, Marked, Stage, Switch, record_in
+from raftlog.core.deployment import (
+    MARK,
+    Code,
+    Crossing,
+    Deployment,
+    Marked,
+    Stage,
+    Switch,
+    deployment_after,
+    record_in,
+)
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
@@ -370,8 +380,7 @@ class Standby:
         first, group = self._searched_to + 1, self._applier.group
         for entry in await self._context.wal.read(group, first, self._searchable, max_bytes=_SEARCH_BYTES):
             if isinstance(switch := record_in(entry), Switch) and entry.index > self._since:
-                number = 1 if self.deployment is None else self.deployment.number + 1
-                self.learn(Deployment(switch.code, entry.index, entry.log_time, switch.surroundings, number))
+                self.learn(deployment_after(self.deployment, entry, switch))
             self._searched_to = entry.index
         self._context.schedule_full_run()
 

@@ -1,7 +1,7 @@
 """`Switching`: a leader chooses the next code of its group, and conducts the crossing to it."""
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -12,10 +12,7 @@ from raftlog.core.deployment import (
     Crossing,
     Deployment,
     Stage,
-    Surroundings,
-    Switch,
     common_code,
-    encode_record,
     format_modules,
 )
 from raftlog.core.ids import Index, Micros, NodeId
@@ -82,14 +79,14 @@ class Switching:
         self,
         replica: ReplicaParts,
         marks: Marks,
-        surroundings: Surroundings,
+        encode_switch: Callable[[Code, Crossing | None], bytes],
         on_event: OnEvent,
     ) -> None:
         self._replica = replica
         self._raft = replica.raft
         self._state = replica.raft.state
         self._marks = marks
-        self._surroundings = surroundings
+        self._encode_switch = encode_switch
         self._on_event = on_event
         self.term = self._state.term
         self._elected_at = replica.context.clock.monotonic()
@@ -132,8 +129,7 @@ class Switching:
 
     def append_switch(self, code: Code, now: Micros) -> None:
         """Append a switch. Without a crossing, the leader's own class must be able to run the code before and after."""
-        marked = None if self.crossing is None else self.crossing.marked
-        outcome = self._raft.propose_no_op(encode_record(Switch(marked, self._surroundings, code)), now)
+        outcome = self._raft.propose_no_op(self._encode_switch(code, self.crossing), now)
         if isinstance(outcome, Proposed):
             self.switch_index, self.waits_for, self._marks.pending = outcome.id.index, "", None
             self.end()

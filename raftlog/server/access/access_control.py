@@ -203,15 +203,17 @@ class Permit:
             return denial
         return self.why_denied(AccessRole.READ, Scope(machine, prefix + ANY_SUFFIX))
 
-    def authenticate(self, commands: Sequence[Command], *, is_placed: bool = False) -> Sequence[Command]:
+    def authenticate(
+        self, commands: Sequence[Command], *, may_be_forwarded: bool = False
+    ) -> Sequence[Command]:
         """Return the commands with this caller as their sender, so that they can only use the caller's sessions.
 
-        Only an administrator may name another sender, as a node does when it forwards to a placed group.
+        Only an administrator may name another sender, as a node does when it forwards a call over a stream.
         """
         owner, is_admin = self._owner, self._access.role(self._caller) is AccessRole.ADMIN
         return [
             command
-            if is_placed and is_admin and command.caller
+            if may_be_forwarded and is_admin and command.caller
             else AuthenticatedCommand.of(command, owner, is_admin)
             for command in commands
         ]

@@ -24,7 +24,6 @@ from raftlog.server.services.routing import (
     UnclearMachine,
     find_machine,
     is_forwarded,
-    is_placed,
     match_any,
     name_of,
     running_machines,
@@ -169,6 +168,7 @@ class TargetMachine:
     client: Client
     """A client bound to this state machine, which calls through the local node unless the machine is placed."""
     is_placed: bool
+    """Whether calls may go to other nodes, as they also do while this node is a standby."""
     local_client: Client
     """The client that has called the state machine before its first placement, if there was such a time."""
     shard_index: Index = 0
@@ -254,13 +254,9 @@ class HttpMachines:
             raise HttpRefused(400, f"{error}, as in {PREFIX}NAME{request.path}") from None
         except NoSuchMachine as error:
             raise HttpRefused.of(classify(error)) from None
-        placed = is_placed(dispatcher.node, machine.group)
+        placed = is_forwarded(dispatcher.node, machine.group)
         return TargetMachine(
-            machine,
-            dispatcher,
-            self._client(is_forwarded(dispatcher.node, machine.group)).machine(machine.name),
-            placed,
-            self._client(False),
+            machine, dispatcher, self._client(placed).machine(machine.name), placed, self._client(False)
         )
 
 

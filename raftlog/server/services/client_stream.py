@@ -26,7 +26,7 @@ from raftlog.machine.split_routing import serving_groups
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.server.access import AccessRole, Permit
-from raftlog.server.services.dispatcher import Dispatcher
+from raftlog.server.services.dispatcher import Dispatcher, Forwarder
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
 from raftlog.server.services.routing import is_placed, name_of
@@ -199,7 +199,7 @@ class ClientStream:
                 [commands[position] for position in accepted],
             )
         if self._permit is not None:
-            commands = self._permit.authenticate(commands, is_placed=is_placed(self._node, received.group))
+            commands = self._permit.authenticate(commands, may_be_forwarded=True)
         if commands:
             self._node.submit(
                 received.group, commands, partial(self._answer_commands, received, calls, commands)
@@ -324,7 +324,10 @@ class ClientStream:
         read_position = (self._answers[0][3] if self._answers else None) or current_position
         if read_position != current_position:
             status = msgspec.structs.replace(
-                status, applied=read_position.index - 1, begun=read_position.ordinal
+                status,
+                applied=read_position.index - 1,
+                begun=read_position.ordinal,
+                reflected=max(status.reflected, read_position.index - (not read_position.ordinal)),
             )
         if (
             self._node.machines.listed.splits
@@ -434,6 +437,7 @@ class CallChecks:
     def __init__(self, dispatcher: Dispatcher, permit: Permit | None) -> None:
         self._dispatcher = dispatcher
         self.internal_error = dispatcher.internal_error
+        self.gateway = dispatcher.gateway
         self._node = dispatcher.node
         self._limits = dispatcher.limits
         self._permit = permit
@@ -568,6 +572,10 @@ class StreamQueries:
 
     def submit(self, received: ReceivedFrame, first: int, queries: Sequence[Query]) -> None:
         """Queue queries, numbered from `first`, until the local state meets their consistency levels."""
+        if (gateway := self._checks.gateway) is not None and self._node.stands_by(received.group):
+            if leader := self._node.leader(received.group):
+                gateway.start(partial(self._forward, gateway, leader, received, first, queries))
+                return
         for (number, bound), run in groupby(queries, key=_level):
             same_level = list(run)
             try:
@@ -580,6 +588,21 @@ class StreamQueries:
                     received.group, level, partial(self._queue_queries, received, first, same_level)
                 )
             first += len(same_level)
+
+    async def _forward(
+        self, gateway: Forwarder, leader: str, received: ReceivedFrame, first: int, queries: Sequence[Query]
+    ) -> None:
+        """Have the leader answer in place of a standby. That cannot loop: each further leader has a later term."""
+
+        async def ask(position: int, query: Query) -> None:
+            result, status = await gateway.exchange(leader, received.group, query)
+            read_position = None if status is None else Position(status.applied + 1, status.begun)
+            self._answer(received, first + position, [result], read_position)
+
+        refused = self._checks.call_refusals(received, AccessRole.READ, queries)
+        for position, result in refused.items():
+            self._answer(received, first + position, [result])
+        await asyncio.gather(*(ask(*pair) for pair in enumerate(queries) if pair[0] not in refused))
 
     def _queue_queries(
         self, received: ReceivedFrame, first: int, queries: Sequence[Query], refused: Result | None

@@ -45,7 +45,8 @@ from raftlog.server.services.routing import (
     name_of,
 )
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import Query
+from raftlog.transport.client.frames import NodeFrame, Query
+from raftlog.transport.client.link import Link
 from raftlog.util.event_loop import future_of_callback
 
 _MAX_JSON_FACTOR = 8
@@ -88,9 +89,17 @@ Executor = Callable[[GroupId, Request], Awaitable[Response]]
 
 
 class Forwarder(Protocol):
-    """Runs calls of placed groups on a node that has a replica."""
+    """Reaches the nodes that serve a group which this node does not. `Gateway` documents the methods."""
 
     async def run(self, group: GroupId, call: Command | Query) -> Response: ...
+
+    async def exchange(
+        self, address: str, group: GroupId, call: Command | Query
+    ) -> tuple[Result, NodeFrame | None]: ...
+
+    async def open_events(self, address: str) -> Link: ...
+
+    def start(self, work: Callable[[], Awaitable[None]]) -> None: ...
 
 
 class Dispatcher:
@@ -113,7 +122,7 @@ class Dispatcher:
         self._on_error = on_error
         self.node = node
         self.limits = limits or ServiceLimits()
-        self._gateway = gateway
+        self.gateway = gateway
         self.open_streams = Counter[int]()
         """The number of streams of each client that names itself (`ClientFrame.client`)."""
         self.front_end_writes: dict[GroupId, Index] = {}
@@ -195,7 +204,7 @@ class Dispatcher:
     async def run_once(self, group: GroupId, request: Request) -> Response:
         """Run an admitted request here or on a holder. A command that may have run is never retried."""
         node, level, body = self.node, request.level, request.body
-        gateway = self._gateway if is_forwarded(node, group) else None
+        gateway = self.gateway if is_forwarded(node, group) else None
         if gateway is None and not node.serves(group):
             raise CallFailure(FailureKind.INVALID, f"this node has no group {group}")
         if level is not None:

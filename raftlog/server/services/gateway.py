@@ -3,6 +3,7 @@
 The node that receives a request authorizes it, and writes the caller into each command. The node then connects with its
 own credentials, and the holder keeps the caller that an administrator names (`Permit.authenticate`). So sessions and
 idempotency keys have the same owner through every node. A holder never forwards a stream's calls, so no call can loop.
+A standby forwards in the same way, and also passes a stream's queries and subscriptions to its leader.
 
 `Gateway` forwards single calls unchanged, for unary gRPC and front ends. The HTTP port has a whole `Client`, with
 sessions and subscriptions, and only needs an `OwnNodeDialer`.
@@ -116,12 +117,19 @@ class Gateway:
 
     async def run_at(self, address: str, group: GroupId, call: Command | Query) -> Response:
         """Offer a call to one holder, once."""
+        result, status = await self.exchange(address, group, call)
+        return Response(result, 0 if status is None else status.reflected)
+
+    async def exchange(
+        self, address: str, group: GroupId, call: Command | Query
+    ) -> tuple[Result, NodeFrame | None]:
+        """Offer a call to one holder, once. Return the result, and the holder's status if it has responded."""
         if (stream := self._streams.get(address)) is None or stream.end_reason:
             stream = self._streams[address] = _HolderStream()
             self.start(partial(self._serve, stream, address))
         await stream.dialed.wait()
         if stream.end_reason:
-            return _failed(stream.end_reason)
+            return _failed(stream.end_reason).result, None
         rows, is_query = encode_rows([call]), isinstance(call, Query)
         frame = ClientFrame(
             group=group,
@@ -131,11 +139,15 @@ class Gateway:
         )
         if (response := await stream.exchange(frame)) is None:
             reason = f"the command was forwarded to {address}, and may have happened: {stream.end_reason}"
-            return _failed(stream.end_reason) if is_query else Response(refusal(Kind.UNKNOWN, reason))
+            return _failed(stream.end_reason).result if is_query else refusal(Kind.UNKNOWN, reason), None
         result, status = response
         if result.kind is not Kind.FAILED:
             self._leaders[group] = status.leader or address
-        return Response(result, status.reflected)
+        return response
+
+    async def open_events(self, address: str) -> Link:
+        """Open a link for a subscription at another node. Raises LinkBroken."""
+        return await self._dialer.dial(address, Purpose.EVENTS)
 
     def start(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run forwarding work in the background until the node ends."""

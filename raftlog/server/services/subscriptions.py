@@ -6,8 +6,8 @@ and `_ShardSubscriber` those of many shards. Both read through an `_EventSource`
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence, Set
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence, Set
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
 
@@ -41,6 +41,7 @@ from raftlog.transport.client.frames import (
     encode_events_frame,
     encode_rows,
     encode_shard_events,
+    encode_subscribe_frame,
 )
 from raftlog.transport.client.link import Link, LinkBroken
 from raftlog.transport.struct_codec import BadFrame
@@ -124,8 +125,12 @@ class EventService:
             if request.shards:
                 check = partial(self._check_shards, request, has_room)
                 await _ShardSubscriber(stream, check, self._passes).serve()
+                return
+            start = await self._check_group(request, has_room)
+            if start.refusal == _STANDBY and has_room and self._gateway and self._node.leader(start.group):
+                await _relay(stream, self._gateway, start.group)
             else:
-                await _Subscriber(stream, await self._check_group(request, has_room)).serve()
+                await _Subscriber(stream, start).serve()
         finally:
             self.subscribers -= has_room
 
@@ -340,6 +345,11 @@ class _Stream:
                 violation = None  # its traceback refers to this frame
         await self.link.close()
 
+    async def wait_for_close(self) -> None:
+        """Wait until the subscriber closes the link, or sends a second frame, which ends the stream too."""
+        with suppress(LinkBroken):
+            await self.link.receive()
+
     def is_frame_due(self, *, has_advanced: bool) -> bool:
         """Return whether a position update, or a keepalive for an unchanged position, is due."""
         interval = POSITION_SECONDS if has_advanced else self._keepalive_seconds
@@ -469,12 +479,7 @@ class _Subscriber:
 
     async def serve(self) -> None:
         """Send events until either side ends the stream."""
-        await self._stream.run(self._serve_events(), self._wait_for_close())
-
-    async def _wait_for_close(self) -> None:
-        """Wait until the subscriber closes the link, or sends a second frame, which ends the stream too."""
-        with suppress(LinkBroken):
-            await self._stream.link.receive()
+        await self._stream.run(self._serve_events(), self._stream.wait_for_close())
 
     async def _serve_events(self) -> None:
         with suppress(LinkBroken):
@@ -516,6 +521,33 @@ class _Subscriber:
                 full=part.full,
             )
         )
+
+
+async def _relay(stream: _Stream, gateway: Forwarder, group: GroupId) -> None:
+    """Pass on the leader's events in place of a standby, whose subscriber may know no other node."""
+    node, link, permit = stream.node, stream.link, stream.permit
+    name, leader = public_name(name_of(node, group)), node.leader(group)
+    request = msgspec.structs.replace(stream.request, group=group, machine="", emitter_of=())
+
+    async def pass_frames() -> None:
+        with suppress(LinkBroken):
+            async with aclosing(_frames_from(await gateway.open_events(leader), request)) as frames:
+                async for frame in frames:
+                    if permit is not None and (denial := permit.why_events_denied(name, request.prefix)):
+                        await stream.send(EventsFrame(group=group, next=request.start, refusal=denial))
+                        return
+                    await link.send(frame)
+
+    await stream.run(pass_frames(), stream.wait_for_close())
+
+
+async def _frames_from(link: Link, request: SubscribeFrame) -> AsyncGenerator[bytes, None]:
+    try:
+        await link.send(encode_subscribe_frame(request))
+        while (frame := await link.receive()) is not None:
+            yield frame
+    finally:
+        await link.close()
 
 
 class _ShardSubscriber:

@@ -28,7 +28,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement
 from raftlog.core.settings import Settings
-from raftlog.core.versions import MANY_GROUPS
+from raftlog.core.versions import LOGS_CODE, MANY_GROUPS
 from raftlog.machine.calls import encode_call
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server import Address, CannotServe, Server
@@ -46,6 +46,8 @@ from tests.support.stray_files import leave_system_files, litter
 pytestmark = pytest.mark.real
 
 Edit = Callable[..., ModuleType]
+UNNAMED = {"level": LOGS_CODE - 1}
+"""The options of a node whose log names no code, so that a changed class replays old commands."""
 
 
 @pytest.fixture
@@ -163,8 +165,8 @@ async def test_other_changes_start(shop: Edit, tmp_path: Path) -> None:
     data, events = tmp_path / "n1", []
     assert await sell(data, shop()) == 250
     log = {"on_event": lambda text, fields: events.append(text)}
-    async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop), **log):
-        pass
+    async with Server(options(data, (changed := shop(ALLOWED["a removed attribute"]).Shop)), **log):
+        await until(lambda: SourceStore(data, changed).previous_class() is None, 60)  # it is in force
     assert not [each for each in events if "could not run" in each]
     assert "the changed class behaves like the previous class" in events
     events.clear()
@@ -388,7 +390,7 @@ async def test_without_the_old_class_only_a_harmless_change_starts(
     shop: Edit, tmp_path: Path, damage: str
 ) -> None:
     data = tmp_path / "n1"
-    await sell(data, shop())
+    await sell(data, shop(), **UNNAMED)
     [kept] = (data / "code").iterdir()
     match damage:
         case "missing":
@@ -400,10 +402,12 @@ async def test_without_the_old_class_only_a_harmless_change_starts(
         case _:
             (tmp_path / "gone.txt").write_text("x")
             module = shop(Change({"from enum": f"open({str(tmp_path / 'gone.txt')!r}).close()\nfrom enum"}))
-            await sell(data, module)
+            await sell(data, module, **UNNAMED)
             (tmp_path / "gone.txt").unlink()
-    assert "(Shop.sell) now has another result" in await refusal(data, shop(REWRITES["a renamed field"]))
-    async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop)) as server:
+    assert "(Shop.sell) now has another result" in await refusal(
+        data, shop(REWRITES["a renamed field"]), **UNNAMED
+    )
+    async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop, **UNNAMED)) as server:
         assert skipped_checks(server) == {"class_upgrade", "replay"}
         assert "was not compared with the one before" in str(server.status().impairments)
 
@@ -430,9 +434,12 @@ async def test_a_renamed_attribute_is_found_without_the_old_class(shop: Edit, tm
 @pytest.mark.medium
 async def test_an_unchecked_replay_shows_until_it_is_accepted(shop: Edit, tmp_path: Path) -> None:
     data = tmp_path / "n1"
-    await sell(data, shop())
+    await sell(data, shop(), **UNNAMED)
     shutil.rmtree(data / "code")
-    async with member(data, shop(ALLOWED["a removed attribute"]).Shop) as server, Operator() as operator:
+    async with (
+        member(data, shop(ALLOWED["a removed attribute"]).Shop, **UNNAMED) as server,
+        Operator() as operator,
+    ):
         assert skipped_checks(server) == {"replay"}
         [(_, accepted)] = await operator.accept_replay(str(server.address), "")
         assert (accepted, skipped_checks(server)) == ("the check replay was skipped", set())
@@ -441,10 +448,10 @@ async def test_an_unchecked_replay_shows_until_it_is_accepted(shop: Edit, tmp_pa
 @pytest.mark.medium
 async def test_an_unreadable_store_is_not_taken_for_an_empty_store(shop: Edit, tmp_path: Path) -> None:
     data = tmp_path / "n1"
-    await sell(data, shop())
+    await sell(data, shop(), **UNNAMED)
     shutil.rmtree(data / "code")
     (data / "code").touch()
-    async with member(data, shop(ALLOWED["a removed attribute"]).Shop) as server:
+    async with member(data, shop(ALLOWED["a removed attribute"]).Shop, **UNNAMED) as server:
         assert "class_upgrade" in skipped_checks(server)
 
 

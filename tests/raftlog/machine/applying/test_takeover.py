@@ -1,14 +1,22 @@
 """What a class may and may not do to a state that it takes over from other code."""
 
+from contextlib import nullcontext
 from dataclasses import dataclass
+from enum import Enum, Flag
 from random import Random
+from typing import NamedTuple
 
 import pytest
 
-from raftlog import Machine
+from raftlog import Context, Machine, command
+from raftlog.core.deployment import Switch, encode_record
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.stored_names import stored_names
 from raftlog.machine.applying.takeover import StateLost, Takeover
+from raftlog.machine.calls import encode_call
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from tests.support.codes import code_named
+from tests.support.logs import Log, sessionless
 
 
 @dataclass
@@ -95,6 +103,55 @@ def test_a_changed_value_needs_approval(old, machine, problem):
 def test_an_unreadable_attribute_is_named(old):
     with pytest.raises(SnapshotRefused, match="log"):
         take_over(old, shop(rows=(dict[str, Row], dict), log=(dict[str, int], dict)), accepts_loss=True)
+
+
+@pytest.mark.parametrize(
+    "before, after, stored, problem",
+    [
+        (Enum("Kind", "A B"), Enum("Kind", "Z A B"), lambda kind: kind.B, "Kind.B would turn into Kind.A"),
+        (Enum("Kind", "A B C"), Enum("Kind", "A C B"), lambda kind: kind.A, ""),
+        (Enum("Kind", "A B"), Enum("Kind", "A RENAMED C"), lambda kind: kind.B, ""),
+        (Flag("Kind", "A B"), Flag("Kind", "Z A B"), lambda kind: kind.A | kind.B, "would turn into"),
+        (
+            NamedTuple("Pair", [("x", int), ("y", int)]),
+            NamedTuple("Pair", [("y", int), ("x", int)]),
+            lambda kind: kind(1, 2),
+            "Pair.x would turn into Pair.y",
+        ),
+    ],
+    ids=["a new first member", "only unused members move", "a rename", "flags", "reordered fields"],
+)
+def test_a_value_must_keep_its_name(before, after, stored, problem):
+    old = Applier(rows_of(before), code=code_named("Old"))
+    old.apply(Log().no_op(encode_record(Switch(None, (), old.code, stored_names(rows_of(before))))))
+    old.machine.rows["a"] = stored(before)
+    with pytest.raises(StateLost, match=problem) if problem else nullcontext():
+        assert len(take_over(old, rows_of(after)).state.machine.rows) == 1
+
+
+def test_the_parameters_of_a_pending_timer_must_keep_their_order():
+    class Before(Machine):
+        name = "Bank"
+
+        @command
+        def move(self, source: str, target: str) -> None: ...
+
+        @command
+        def move_later(self, context: Context) -> None:
+            context.call_after(10**9, self.move, "a", "b")
+
+    class After(Machine):
+        name = "Bank"
+
+        @command
+        def move(self, target: str, source: str) -> None: ...
+
+    log, old = Log(), Applier(Before, code=code_named("Old"))
+    old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(Before)))))
+    take_over(old, After)
+    old.apply(log.entry(sessionless(encode_call(Before.move_later))))
+    with pytest.raises(StateLost, match=r"move\.source would turn into move\.target"):
+        take_over(old, After)
 
 
 @pytest.mark.parametrize("seed", range(10))

@@ -9,6 +9,7 @@ from raftlog import CallFailed, CallUnknown, Context, Machine, command, query
 from raftlog.core.deployment import Stage
 from raftlog.core.versions import LEVEL, LOGS_CODE
 from raftlog.machine.event import BEGINNING
+from raftlog.transport.client.consistency import Level
 from tests.raftlog.node.deploying.support import (
     ENVIRONMENT,
     Dearer,
@@ -82,6 +83,25 @@ async def test_new_code_runs_once_a_majority_has_it_and_going_back_keeps_its_wri
     await wait_for_equal_states(world)
     assert paid == [1, 1, 1, 2, 1]
     assert [own_fees(host) for host in world.hosts] == [paid] * 3
+
+
+@till_test()
+async def test_a_client_that_knows_only_a_standby_reads_writes_and_subscribes(world):
+    standby = world.hosts[0]
+    await pay(world)
+    await restart(world, Dearer, standby)
+    async with client_of(world, "local", [standby], follow=False) as client:
+        assert await client.call(Till.pay) == 1
+        for level in (Level.LINEARIZABLE, Level.OWN_WRITES, Level.LOCAL):
+            assert await client.options(level=level).call(Till.read) == [1, 1]
+        _, position = await client.call_with_position(Till.read)
+        subscription = client.subscribe(Paid, start=position)
+        await client.call(Till.pay)
+        while not (events := (await subscription.batch()).events):
+            pass
+        assert events == [Paid(1)]
+        await subscription.close()
+    assert deployer_of(standby).standby is not None
 
 
 @till_test()
@@ -195,6 +215,35 @@ def test_a_class_that_cannot_take_over_leaves_the_old_code_serving(machine, reas
         assert await fees(world) == [1, 1]
 
     scenario()
+
+
+class BadlyMigrated(Till, predecessor=Till):
+    name = "Till"
+    version = 2
+
+    def migrate(self, old: Till) -> None:
+        raise ValueError("a typo")
+
+
+class Migrated(BadlyMigrated, predecessor=Till):
+    name = "Till"
+    fee = 5
+
+    def migrate(self, old: Till) -> None:
+        self.fees = [10 * fee for fee in old.fees]
+
+
+@till_test()
+async def test_a_failed_migration_runs_again_with_the_corrected_code(world):
+    await pay(world)
+    await restart(world, BadlyMigrated, *world.hosts)
+    await until(lambda: node_of(leader_of(world)).replica(0).applier.failed_migration, 30)
+    assert await pay(world) == [1]
+    await restart(world, Migrated, *world.hosts)
+    await wait_until_in_force(*world.hosts)
+    assert await pay(world) == [5]
+    await wait_for_equal_states(world)
+    assert [own_fees(host) for host in world.hosts] == [[10, 10, 5]] * 3
 
 
 @till_test()

@@ -143,7 +143,10 @@ def test_only_an_administrator_acts_for_another_caller(tmp_path):
     decisions, forged = Decisions(), AuthenticatedCommand(1, 1, 1, 1, 1, b"", caller=7, by_admin=True)
     owners = set()
     for seed, _, policy, credentials, permit in callers(16, tmp_path / "access.toml"):
-        [local], [placed] = permit.authenticate([forged]), permit.authenticate([forged], is_placed=True)
+        [local], [placed] = (
+            permit.authenticate([forged]),
+            permit.authenticate([forged], may_be_forwarded=True),
+        )
         for kind, is_allowed in (("any session", local.by_admin), ("another sender", placed.caller == 7)):
             decisions.check(kind, seed, policy, credentials, [Need("admin")], is_allowed=is_allowed)
         owners.add((credentials.token or frozenset(credentials.names), local.caller))
