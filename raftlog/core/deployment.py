@@ -45,6 +45,11 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
     def __str__(self) -> str:
         return f"{self.spec} ({self.id})" if self.id else self.spec
 
+    @property
+    def id_of_all_hosts(self) -> str:
+        """The name by which an operator approves this code once, whatever constants each host has."""
+        return f"{self.logic:016x}"
+
     def may_run(self, in_force: "Code") -> bool:
         """Return whether a node with this code may run the entries of the code `in_force`."""
         return self.logic == in_force.logic and self.differing_modules(in_force) <= set(in_force.per_host)

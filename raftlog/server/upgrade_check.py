@@ -308,9 +308,9 @@ class UpgradeCheck:
         )
         if self.names_code and is_behavior:
             return CannotServe(
-                f"{machine_label}{difference}. {changed}{outcome}: {remedy}. If the change is intended, start it with "
-                f"--accept-code {ACCEPT_RESULTS}, or with --accept-code {self.codes} for this code alone: the new "
-                "code runs only new commands"
+                f"{machine_label}{difference}. {changed}{outcome}: {remedy}. If the change is intended, "
+                f"--accept-code {self.codes} starts it, and the new code runs only new commands. To approve every "
+                f"change of results, use --accept-code {ACCEPT_RESULTS}"
             )
         return CannotServe(
             f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code "

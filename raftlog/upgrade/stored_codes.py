@@ -42,7 +42,7 @@ class StoredCodes:
         return sources.code
 
     def is_accepted(self, code: Code) -> bool:
-        return code.id in self._accepted
+        return code.id in self._accepted or code.id_of_all_hosts in self._accepted
 
     def can_keep(self, make: Callable[[], StateMachine]) -> bool:
         return isinstance(make, type) and (not self.code_of(make).id or can_load_again(make))

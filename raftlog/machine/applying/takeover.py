@@ -23,6 +23,7 @@ from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader, 
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.codec import UNSET_KEY
 from raftlog.util.text import describe_error
 
 _MAX_SHOWN = 60
@@ -176,6 +177,8 @@ class Takeover:
             return
         if type(old) is dict and type(new) is dict and not isinstance(value, Mapping):
             for name, before in old.items():
+                if name == UNSET_KEY:  # lists fields, and so changes with them
+                    continue
                 if name in new:
                     self._compare_values(before, new[name], getattr(value, str(name), None), f"{path}.{name}")
                 else:

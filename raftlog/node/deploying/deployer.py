@@ -12,6 +12,7 @@ from raftlog.core.deployment import (
     Deployment,
     Stage,
     Switch,
+    common_code,
     encode_record,
 )
 from raftlog.core.digests import Origin
@@ -55,7 +56,10 @@ class Deployer:
         self._surroundings = tuple(sorted(context.surroundings(self._applier.class_versions.newest).items()))
         first = recovered.base.membership
         self._is_founder = first.index == 0 and first.membership.member(self._state.node) is not None
-        self._is_empty_at_start = not recovered.last
+        self._is_empty_at_start = recovered.last + 1 in (1, self._state.membership.new_history_at)
+        """Whether the log has no entry of its history: the node is new, or was just restored."""
+        self._inherited: Deployment | None = None
+        """The deployment in the backup that the history has begun with, if the node has seen that."""
         self.marks = Marks(
             replica, self._surroundings, is_newcomer=not recovered.last and not self._is_founder
         )
@@ -85,14 +89,21 @@ class Deployer:
         self._notified: dict[NodeId, CodeNotice] = {}
         self._notify_at: Micros = 0
         self._listed: tuple[Index, int] = 0, 0
-        self._prepare_first_switch(recovered)
+        self._first_entry_follows = self._state.log.last
+        self._prepare_first_switch()
 
-    def _prepare_first_switch(self, recovered: Recovered) -> None:
+    def _prepare_first_switch(self) -> None:
         """Let the first entry of a new history name its leader's code, so that no state is ever without one."""
         state = self._state
-        begins = recovered.last + 1 in (1, state.membership.new_history_at)
-        if self._codes is not None and begins and state.membership.versions.level >= LOGS_CODE:
-            state.prepared_switch = state.log.last, self._switch_to(self._applier.code, None)
+        if (
+            self._codes is not None
+            and self._is_empty_at_start
+            and state.membership.versions.level >= LOGS_CODE
+        ):
+            own = self._applier.code
+            per_host = () if self._inherited is None else self._inherited.code.per_host
+            code = common_code([own], dict(own.modules).keys() & per_host)
+            state.prepared_switch = self._first_entry_follows, self._switch_to(code, None)
 
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
@@ -109,6 +120,21 @@ class Deployer:
         """
         code = self._replica.replay.first_code if deployment is None else deployment.code
         return None if self._applier.may_run(code) else code
+
+    def on_snapshot_read(self, deployment: Deployment | None) -> None:
+        """Note the deployment in a snapshot. A restored cluster keeps the settings modules of its backup."""
+        if deployment is not None and deployment.since < self._state.membership.new_history_at:
+            self._inherited = deployment
+            self._prepare_first_switch()
+
+    @property
+    def _switches_in_history(self) -> int:
+        deployment = self.deployment
+        return (
+            0
+            if deployment is None
+            else deployment.number - (self._inherited.number if self._inherited else 0)
+        )
 
     def stand_by(
         self, base: Manifest | None, code: Code | None, deployment: Deployment | None = None
@@ -218,7 +244,9 @@ class Deployer:
     def _is_outdated(self) -> bool:
         """Whether a switch to other code came after this node's start. A move of replicas must not undo that switch."""
         deployment = self.deployment
-        if deployment is None or deployment.number == 1 or self._applier.may_run(deployment.code):
+        if deployment is None or self._applier.may_run(deployment.code):
+            return False
+        if deployment.number == 1 or deployment.since <= self._state.membership.new_history_at:
             return False
         is_served = self._notice is None or self._notice.is_served
         return is_served and not self._raft.leads and self._context.started_at < deployment.log_time
@@ -370,8 +398,11 @@ class Deployer:
                 self._request_snapshot(standby.wanted_snapshot, crossing)
             else:
                 state.fence.cancel_request()
-        elif (index := self._replica.replay.snapshot_that_helps(self._leaders_deployment)) > 0:
-            self._request_snapshot(index, None)
+        elif (replay := self._replica.replay).mismatch is not None:
+            has_diverged = self.marks.is_cleared or state.fence.active
+            self._request_snapshot(
+                replay.snapshot_that_helps(self._leaders_deployment, has_diverged=has_diverged), None
+            )
         self._prepare_switch(crossing)
 
     @property
@@ -441,7 +472,7 @@ class Deployer:
         is_second = len(set(self._state.membership.voters) - {self._state.node}) == 1
         return (
             (self._is_founder or is_second)
-            and deployment.number <= len(self._state.membership.ids)
+            and self._switches_in_history <= len(self._state.membership.ids)
             and not self._context.awaits_deployment(self._applier.code)
         )
 

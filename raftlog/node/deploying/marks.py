@@ -58,7 +58,8 @@ class Marks:
         self._checked_to: Index = 0
         """The last mark whose record this replica has passed."""
         self._caught_up_at: Index | None = None
-        self._is_cleared = False
+        self.is_cleared = False
+        """Whether the replica has caught up, and its replay so far is known to be right."""
         self.own: Marked | None = None
         """This replica's digests at a mark of the current term that has no record yet."""
         self.pending: EntryId | None = None
@@ -74,7 +75,7 @@ class Marks:
     @property
     def is_verified(self) -> bool:
         """Whether the state may be served."""
-        if self._is_cleared:
+        if self.is_cleared:
             return True
         deployment = self._applier.deployment
         if deployment is None or not deployment.code.id or not self._is_in_doubt:
@@ -85,7 +86,7 @@ class Marks:
     def _is_in_doubt(self) -> bool:
         deployment = self._applier.deployment
         is_elsewhere = deployment is not None and deployment.surroundings != self._surroundings
-        return not self._is_cleared and (self._is_newcomer or is_elsewhere)
+        return not self.is_cleared and (self._is_newcomer or is_elsewhere)
 
     @property
     def wants_record(self) -> bool:
@@ -93,9 +94,9 @@ class Marks:
 
     def note_progress(self) -> None:
         """End the doubt about a replica that has caught up, once it is verified."""
-        if not self._is_cleared and self._replica.health.has_caught_up:
+        if not self.is_cleared and self._replica.health.has_caught_up:
             self._caught_up_at = self._caught_up_at or self._replica.applied
-            self._is_cleared = self.is_verified
+            self.is_cleared = self.is_verified
 
     def on_replaced(self) -> None:
         """Start afresh, because a snapshot replaces the state."""

@@ -335,7 +335,7 @@ class Standby:
             replay.expected = None
             return
         if mismatch is not None:
-            raise _Differs(mismatch.text)
+            raise _Differs(f"{mismatch.text}. {self._replica.replay.describe_changes()}".removesuffix(". "))
         replay.results_unverified &= expected.results_equal_at < entry.index
         replay.state_unverified &= expected.state_equal_at < entry.index
 
@@ -472,7 +472,10 @@ class Standby:
         except SnapshotRefused as error:
             reason, remedy = str(error), ""
         except StateLost as loss:
-            reason, remedy = str(loss), f". If that is intended, start the nodes with --accept-code {code.id}"
+            reason, remedy = (
+                str(loss),
+                f". If that is intended, start the nodes with --accept-code {code.id_of_all_hosts}",
+            )
         self.stage = Stage.FAILED
         self._fail(
             f"its code {code} cannot take over the state, so the old code stays in force: {reason}{remedy} ({_MANUAL})"

@@ -171,17 +171,18 @@ class ReplayCheck:
             return None
         return expected_of(self._applier, msgspec.structs.replace(records, frames=[*records.frames]), start)
 
-    def snapshot_that_helps(self, in_force: Deployment | None) -> Index:
+    def snapshot_that_helps(self, in_force: Deployment | None, *, has_diverged: bool) -> Index:
         """Return the min index of a peer's snapshot that ends a halt at the log's digests, or 0 if none does.
 
-        A node with other surroundings would only differ again, unless the cluster has moved on since.
+        A node with other surroundings would only differ again, unless the cluster has moved on since. But a
+        replica that `has_diverged` after a correct replay is repaired like any other.
         """
         if (error := self._differs_from_log) is None:
             return 0
         if in_force is not None and in_force.since > error.marked.index:
             index = in_force.since
         else:
-            index = error.index if error.surroundings == self._surroundings else 0
+            index = error.index if has_diverged or error.surroundings == self._surroundings else 0
         self._is_fetch_wanted = index > 0
         return index
 
@@ -365,10 +366,14 @@ class ReplayCheck:
         marked = error.marked
         self._halt(Mismatch(Unreproduced(marked.index, marked.results or 0), str(error)), error.surroundings)
 
+    def describe_changes(self, before: Mapping[str, str] | None = None) -> str:
+        """Say how the surroundings differ from `before`, by default those of the records. Return "" if unknown."""
+        before = before or self._header.surroundings
+        return describe_changes(before, self._surroundings) if before else ""
+
     def _halt(self, mismatch: Mismatch, before: Mapping[str, str] | None = None) -> None:
         self.mismatch = mismatch
-        before = before or self._header.surroundings
-        changes = f"{describe_changes(before, self._surroundings)}. " if before else ""
+        changes = f"{text}. " if (text := self.describe_changes(before)) else ""
         reason = (
             f"{REPLAY_DIFFERS_TEXT}, so this node does not serve: {mismatch.text}. {changes}"
             f"Undo the change and restart the node, or accept the new outcome with `raftlog accept` ({_MANUAL})"

@@ -35,6 +35,8 @@ class StandbyControl(Protocol):
 
     def stop_standing_by(self) -> None: ...
 
+    def on_snapshot_read(self, deployment: Deployment | None) -> None: ...
+
 
 class _OfOtherCode(Exception):
     """A snapshot belongs to other code than the node's."""
@@ -183,6 +185,7 @@ class StateRestorer:
             )
         except _OfOtherCode as other:
             if attempt == self._attempt:
+                self._deployer.on_snapshot_read(other.deployment)
                 self._deployer.stand_by(manifest, other.code, other.deployment)
                 await self._snapshot_schedule.compact()
             return
@@ -200,6 +203,7 @@ class StateRestorer:
             and attempt == self._attempt
             and self._apply_queue.install_state(last_entry.index, rebuilt)
         ):
+            self._deployer.on_snapshot_read(rebuilt.deployment)
             if rebuilt.missing:
                 self._on_event(
                     f"the snapshot at {last_entry} does not hold {', '.join(rebuilt.missing)} "

@@ -127,11 +127,10 @@ async def test_a_change_that_comes_with_a_new_class_is_noticed(tmp_path, till, m
         await call(cluster, till.sell, 10)
         (tmp_path / "changing_till.py").write_text(f"{SOURCE}\n# a comment\n")
         monkeypatch.setenv("TILL_RATE", "3")
-        with pytest.raises(ClusterFailed, match=r"even with the class as it was.*Till.sell.*TILL_RATE"):
+        with pytest.raises(ClusterFailed, match=r"no node can run the code in force.*Till.sell.*TILL_RATE"):
             await restart(cluster)
         monkeypatch.setenv("TILL_RATE", "2")
-        await cluster.restart(0)
-        await cluster.until_serving(seconds=SECONDS)
+        await restart(cluster)
         assert await call(cluster, till.read) == 21
 
 

@@ -240,7 +240,7 @@ async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_
 ) -> None:
     ports, old = reserve_ports(2), shop()
     async with AsyncExitStack() as stack:
-        servers = await start_all(stack, tmp_path, ports, machine=old.Shop)
+        servers = await start_all(stack, tmp_path, ports, machine=old.Shop, **UNNAMED)
         async with servers[0].client() as client:
             await client.call(old.Shop.deposit, "ann", 700)
 
@@ -254,7 +254,7 @@ async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_
     monkeypatch.setattr(MachineCheck, "compare_received", compare_when_allowed)
     new = shop(ALLOWED["a migration"])
     async with AsyncExitStack() as stack:
-        servers = await start_all(stack, tmp_path, ports, machine=new.Shop)
+        servers = await start_all(stack, tmp_path, ports, machine=new.Shop, **UNNAMED)
         await until(lambda: len(gates) == 2, 60)
         for server in servers:
             assert not server.status().serving
@@ -307,9 +307,8 @@ async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: E
         waiting = next(
             server for server in servers if "cannot be compared" in str(server.status().impairments)
         )
-        folders = [waiting.folder / f"code-{group}" for group in waiting.node.groups()[1:]]
-        code = SourceStore(tmp_path, new.Shop).name
-        assert not all((folder / code).exists() for folder in folders)
+        stores = [SourceStore(waiting.folder, new.Shop, group) for group in waiting.node.groups()[1:]]
+        assert any(store.previous_class() for store in stores), "a restart would check again"
 
         await with_leader(waiting.node.machines.remove, "shop")
         await until(lambda: not any(server._runner._pending_checks for server in servers), 60)

@@ -7,6 +7,7 @@ from random import Random
 from typing import NamedTuple
 
 import pytest
+from pydantic import create_model
 
 from raftlog import Context, Machine, command
 from raftlog.core.deployment import Switch, encode_record
@@ -98,6 +99,17 @@ def test_a_changed_value_needs_approval(old, machine, problem):
     with pytest.raises(StateLost, match=problem):
         take_over(old, machine)
     assert take_over(old, machine, accepts_loss=True).dropped
+
+
+def test_a_field_of_a_model_comes_and_goes():
+    narrow = rows_of(create_model("Entry", count=(int, 0)))
+    wide = rows_of(model := create_model("Entry", count=(int, 0), note=(str, "none")))
+    old = Applier(wide)
+    old.machine.rows["a"] = model()
+    taken = take_over(old, narrow)
+    assert taken.dropped == ["Shop.rows[...].note"]
+    (old := Applier(narrow)).install(taken.state)
+    assert take_over(old, wide).dropped == []
 
 
 def test_an_unreadable_attribute_is_named(old):

@@ -6,10 +6,14 @@ import msgspec
 import pytest
 
 from raftlog import CallFailed, CallUnknown, Context, Machine, command, query
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.restore import restore
 from raftlog.core.deployment import Stage
 from raftlog.core.versions import LEVEL, LOGS_CODE
 from raftlog.machine.event import BEGINNING
+from raftlog.testing.network import NetworkConditions
 from raftlog.transport.client.consistency import Level
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.node.deploying.support import (
     ENVIRONMENT,
     Dearer,
@@ -27,7 +31,15 @@ from tests.raftlog.node.deploying.support import (
     wait_until_in_force,
     wait_until_ready,
 )
-from tests.support.cluster import SMALL, client_of, leader_of, node_of, wait_for_equal_states, wait_for_leader
+from tests.support.cluster import (
+    SMALL,
+    SimulatedCluster,
+    client_of,
+    leader_of,
+    node_of,
+    wait_for_equal_states,
+    wait_for_leader,
+)
 from tests.support.polling import until
 
 
@@ -99,7 +111,7 @@ async def test_a_client_that_knows_only_a_standby_reads_writes_and_subscribes(wo
         await client.call(Till.pay)
         while not (events := (await subscription.batch()).events):
             pass
-        assert events == [Paid(1)]
+        assert list(events) == [Paid(1)]
         await subscription.close()
     assert deployer_of(standby).standby is not None
 
@@ -348,3 +360,30 @@ async def test_other_constants_are_a_deployment_unless_they_belong_to_the_host(w
     await wait_until_in_force(*world.hosts)
     await wait_until_ready(*world.hosts)
     assert await pay(world) == [2]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("machine", [Till, Dearer])
+@till_test()
+async def test_a_restored_cluster_keeps_the_settings_of_its_hosts_apart(old, tmp_path, machine):
+    def give_each_host_its_settings(world):
+        for host in world.hosts:
+            host.codes.modules = {"settings": host.id}
+
+    await pay(old)
+    give_each_host_its_settings(old)
+    await crash_all(old, Till)
+    await wait_until_in_force(*old.hosts)
+    await back_up_to(SimNodes(old), file := tmp_path / "backup")
+    await old.stop()
+    new = SimulatedCluster(
+        2, machine=machine, weather=NetworkConditions(), cluster=old.cluster + 1, names_code=True
+    )
+    give_each_host_its_settings(new)
+    await restore(file, check_backup(file), [host.disk for host in new.hosts], clock=new.clock)
+    await new.start()
+    await wait_until_in_force(*new.hosts)
+    assert await pay(new) == [machine.fee]
+    await wait_for_equal_states(new)
+    assert [own_fees(host) for host in new.hosts] == [[1, machine.fee]] * 3
+    await new.stop()

@@ -8,7 +8,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.membership_change import AddLearner
 from raftlog.node.deploying.marks import MARK_INTERVAL
 from tests.raftlog.node.deploying.support import ENVIRONMENT, own_fees, pay, till_test, wait_until_ready
-from tests.support.cluster import as_member, leader_of, node_of
+from tests.support.cluster import as_member, follower_of, leader_of, node_of, wait_for_equal_states
 from tests.support.polling import until
 
 
@@ -53,3 +53,16 @@ def test_a_new_node_serves_only_after_it_has_reproduced_the_state(tax):
             ENVIRONMENT["tax"] = 0
 
     scenario()
+
+
+@till_test()
+async def test_a_replica_that_diverges_while_it_serves_is_repaired_whatever_its_surroundings(world):
+    await pay(world)
+    await wait_for_equal_states(world)
+    replica = node_of(follower := follower_of(world)).replica(META_GROUP)
+    replica.replay._surroundings = {"the file of this host": "1"}
+    replica.applier.machine.taxes = 7
+    await pay(world)
+    await asyncio.sleep(MARK_INTERVAL / 1e6 + 10)
+    await wait_until_ready(follower)
+    assert (replica.applier.machine.taxes, own_fees(follower)) == (0, [1, 1])
