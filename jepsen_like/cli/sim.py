@@ -52,6 +52,7 @@ from jepsen_like.sim.swarm import (
     has_placement,
     seeds_with,
 )
+from jepsen_like.sim.swarm.features import FEATURES, choose_features
 from jepsen_like.sim.tiers import NoSuchSimulator, gates, simulator
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
@@ -73,6 +74,11 @@ from raftlog.core.ids import Micros
 @click.option(
     "--maintenance", is_flag=True, help="Only seeds whose operator restarts and wipes nodes (node tier)."
 )
+@click.option(
+    "--feature",
+    type=click.Choice([feature.name for feature in FEATURES]),
+    help="Only combined seeds with this feature (node tier).",
+)
 @span_option
 @workers_option
 @json_option
@@ -93,6 +99,7 @@ def sim(
     machine: MachineName | None,
     placement: bool,
     maintenance: bool,
+    feature: str | None,
     span: Micros,
     workers: int,
     as_json: bool,
@@ -131,6 +138,16 @@ def sim(
             )
         first = first_seed + (FIRST_MAINTENANCE_SEED if first_seed < FIRST_MAINTENANCE_SEED else 0)
         selected_seeds = list(itertools.islice(filter(has_maintenance, itertools.count(first)), seeds))
+    if feature is not None:
+        if tier != "node" or machine is not None or placement or maintenance:
+            raise click.UsageError(
+                "--feature needs --tier node, and cannot be combined with other selections"
+            )
+        combined = itertools.count(
+            first_seed + (FIRST_COMBINED_SEED if first_seed < FIRST_COMBINED_SEED else 0)
+        )
+        having = (seed for seed in combined if any(each.name == feature for each in choose_features(seed)))
+        selected_seeds = list(itertools.islice(having, seeds))
     reject_reserved_seed(selected_seeds[-1], allow_reserved)
     if resume and ledger is None:
         raise click.UsageError("--resume needs the --ledger FILE to continue")

@@ -359,7 +359,7 @@ class _DryRun:
                 self._warnings[probe.call.where] = f"{text}: remove the data in keep_keys, or mark it Copied"
 
     def _restore(self, group: GroupId, pieces: Sequence[bytes]) -> Applier:
-        applier = Applier(self._parent.class_versions.make, group=group)
+        applier = Applier(self._parent.class_versions.make, group=group, checks_code=False)
         applier.restore(pieces)
         return applier
 

@@ -120,7 +120,7 @@ def _effects(
             raise error
         return result
 
-    replica = Applier(stepped_factory(make_observed, around, probes))
+    replica = Applier(stepped_factory(make_observed, around, probes), checks_code=False)
     for entry in log:
         replica.apply(entry)
         yield from pending_effects

@@ -64,13 +64,14 @@ def change_class(plan: Plan, random: Random) -> Plan:
 def deploy(plan: Plan, random: Random) -> Plan:
     """Deploy an edit that changes results, and in half of the plans go back. Some plans restart all nodes at once."""
     unedited = 2 if plan.has_feature("classes") else 0
-    at, added = busy_time(random), list[AnyFault]()
+    # An upgraded cluster names its code late. In others, leave time for a second switch.
+    at, added = busy_time(random) + (SECOND if plan.last_release else -SECOND), list[AnyFault]()
     for to in (unedited + 1, unedited)[: random.randint(1, 2)]:
         gap = random.choice((0, 20_000, 300_000))
         for name in random.sample(plan.names, len(plan.names)):
             added.append(faults.ChangeClass(at=at, node=name, down=_outage(random), to=to))
             at += gap
-        at += random.randrange(SECOND // 4, 3 * SECOND // 2)
+        at += random.randrange(SECOND // 4, 3 * SECOND)
     return with_faults(plan, *added)
 
 

@@ -56,6 +56,8 @@ FEATURES = (
         "archives", "effect/moment-restored", feature_plans.archive, gates=("effect/backup-from-archive",)
     ),
     Feature("classes", "event/class-migrated", feature_plans.change_class),
+    Feature("members", "event/members-changed", feature_plans.change_members, gates=("event/joined",)),
+    Feature("upgrades", "event/last-release-left", feature_plans.upgrade),
     Feature(
         "deployments",
         "event/code-switched",
@@ -63,8 +65,6 @@ FEATURES = (
         workload=f"{_CLIENTS}.charges:Charges",
         gates=("event/code-rolled-back", "event/helper-started", "event/old-code-missing"),
     ),
-    Feature("members", "event/members-changed", feature_plans.change_members, gates=("event/joined",)),
-    Feature("upgrades", "event/last-release-left", feature_plans.upgrade),
     Feature("resets", "event/leader-lost-by-reset", feature_plans.reset_connections),
     Feature("clocks", "fault/wall-jump", feature_plans.disturb_clocks, gates=("fault/drift",)),
 )

@@ -34,7 +34,7 @@ class Charges(FeatureWorkload):
             await self._check(caller, key)
 
     def check_run(self, world: World) -> None:
-        for group in serving_groups(world):
+        for group in world.groups.values():
             codes = group.named_codes()
             if len(set(codes)) > 1:
                 world.trace.count("event/code-switched")
