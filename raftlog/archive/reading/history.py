@@ -438,12 +438,14 @@ class MachineHistory:
 
     def last_switch(self, position: Position) -> Code | None:
         """Return the code of the last switch between a position and its nearest snapshot, if there is one."""
-        code, first = None, self.base_snapshots(position)[0].last + 1
-        for batch in self.batches(first, position.index - 1):
+        return next(reversed([*self.switches(self.base_snapshots(position)[0].last, position)]), None)
+
+    def switches(self, after: Index, position: Position) -> Iterator[Code]:
+        """Yield the codes of the switches between an index and a position."""
+        for batch in self.batches(after + 1, position.index - 1):
             for entry in batch.entries:
                 if entry.index < position.index and isinstance(record := record_in(entry), Switch):
-                    code = record.code
-        return code
+                    yield record.code
 
     # -- moments
 

@@ -117,6 +117,7 @@ class Past(Generic[M]):
         )
         try:
             self._restore_nearest()
+            self._begin_under_first_code()
             self.go_to(self._start)
             if (
                 self._checked
@@ -414,6 +415,14 @@ class Past(Generic[M]):
             raise ReplayFailed(
                 f"the state of {history.name} needs space in {folder.parent.parent}: {error}"
             ) from error
+
+    def _begin_under_first_code(self) -> None:
+        """Run the entries from before an upgraded log's first switch under that switch's code, as the nodes do."""
+        replay = self._replay
+        if replay.deployment is None and replay.own.code.id:
+            if (code := next(self.history.switches(replay.applied.index, self._start), None)) is not None:
+                with self._translating_errors():
+                    replay.begin_under(code)
 
     def _stream(self, manifest: Manifest, folder: Path) -> Iterator[bytes | SharedFile]:
         """Yield a snapshot's verified parts: first the shared parts as files in `folder`, then the others as bytes."""

@@ -27,6 +27,7 @@ from raftlog.archive.files.format import SnapshotFile
 from raftlog.archive.moments import LATEST, Moment
 from raftlog.archive.reading.history import MachineHistory
 from raftlog.archive.reading.inspection import find_problems
+from raftlog.core.deployment import Switch, record_in
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.machine.event import Position
@@ -145,7 +146,7 @@ class _Checker:
 
     def _restore(self, archive: Archive, machine: MachineHistory, position: Position) -> None:
         group = self._world.groups[machine.group]
-        with archive.open(machine, position, _class_of(group)) as past:
+        with archive.open(machine, position, _class_at(group, position)) as past:
             state = encoded_state(past.applier)
         if (
             self._is_comparable(group)
@@ -352,7 +353,10 @@ class _Checker:
             store,
             key=key,
             classes=self._classes,
-            checked=all(map(self._is_comparable, self._world.groups.values())),
+            checked=all(
+                self._is_comparable(group) and not _begins_unnamed(group)
+                for group in self._world.groups.values()
+            ),
             scratch=self._folder,
             on_note=lambda text: None,
         )
@@ -375,8 +379,19 @@ class _Checker:
         return Violation("archive", f"in the archive at {seconds:.3f} s, {problem}")
 
 
-def _class_of(group: SimGroup) -> type[StateMachine]:
-    kind = group.class_in_force
+def _begins_unnamed(group: SimGroup) -> bool:
+    """Return whether the code has changed in a log whose first entries name none. A reader cannot know their code."""
+    first = next(iter(group.log_with_ancestors()), None)
+    return first is not None and record_in(first) is None and len(set(group.named_codes())) > 1
+
+
+def _class_at(group: SimGroup, position: Position) -> type[StateMachine]:
+    """Return the class that an operator gives a reader: the current one, or the first before the log's first switch."""
+    is_named = any(
+        isinstance(record_in(entry), Switch) for entry in group.log_with_ancestors()[: position.index - 1]
+    )
+    codes = group.named_codes()
+    kind = group.class_in_force if is_named or not codes else group.machines.class_for(codes[0])
     assert isinstance(kind, type), "plans with an archive use the simulator's own classes"
     return kind
 
