@@ -86,6 +86,7 @@ async def test_an_upgrade_with_a_rollback_fails_no_call_and_keeps_every_write(
 
         await cluster.restart("n1", THIS_RELEASE)
         await cluster.until_level(THIS_RELEASE.level)
+        await cluster.until_code_is_named()
         await cluster.run_load(level=THIS_RELEASE.level)
         await cluster.compare_replicas()
         await cluster.until_no_warnings()
@@ -189,6 +190,12 @@ class MixedCluster:
             return await self._levels() == {level}
 
         await self._until(reached, f"feature level {level}")
+
+    async def until_code_is_named(self) -> None:
+        async def is_named() -> bool:
+            return all(group.deployment.in_force for each in await self._statuses() for group in each.groups)
+
+        await self._until(is_named, "every log names its code")
 
     async def until_no_warnings(self) -> None:
         """Wait until `raftlog status` has no warnings. A busy host can cause temporary ones, as of a slow disk."""
