@@ -78,8 +78,8 @@ class Division:
         if len(part) > 1:
             return Division({shard: self._children[shard] for shard in part}, self._shards)
         copy.digest = state_digest(copy, in_parts=False)().digest
-        # Replicas that divided the state before and after a switch would disagree about the child's code.
-        if copy.deployment is not None and copy.deployment.number > 1:
+        # Replicas that divided the state before and after a switch under the seal disagree about the child's code.
+        if copy.deployment is not None and copy.deployment.since == copy.applied.index:
             copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.deployment.number, copy.digest)
         return None
 

@@ -231,7 +231,7 @@ class Deployer:
         if self.standby is None or self._notice is None or self._state.group != META_GROUP:
             return 0
         index, changes = self._notice.listed
-        has_list = self._applier.group_list.changes >= changes
+        has_list = max(self._applier.group_list.changes, self._context.wal.listed.changes) >= changes
         return max(self._replica.applied, min(index, self._state.committed) if has_list else 0)
 
     @property

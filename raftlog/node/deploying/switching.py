@@ -95,6 +95,7 @@ class Switching:
         self._deadline: Micros = 0
         self._is_handing_over = False
         self._transfers = Counter[NodeId]()
+        self._transfer_at: Micros = 0
         self._retry_at: Micros = 0
         self._failures = 0
         self.switch_index: Index = 0
@@ -117,8 +118,9 @@ class Switching:
 
     def hand_over(self, successors: Sequence[NodeId], now: Micros) -> bool:
         """Begin a transfer of leadership, to another successor than last time: that one's disk may hang."""
-        if self._raft.role.transfer_target is not None:
+        if self._raft.role.transfer_target is not None or now < self._transfer_at:
             return False
+        self._transfer_at = now + self._state.settings.heartbeat
         successor = min(successors, key=self._transfers.__getitem__)
         self._transfers[successor] += 1
         return isinstance(self._raft.transfer(successor, now, even_if_unfit=True), TransferBegun)

@@ -2,10 +2,13 @@
 
 import pytest
 
+from jepsen_like.sim.machines.journals import Journals
 from raftlog.core.deployment import MARK, Record, Switch, encode_record
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.children import Division
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.calls import encode_call
+from raftlog.machine.seal import SealAction, SealChange
 from tests.raftlog.node.deploying.support import ENVIRONMENT, Dearer, Till
 from tests.support.codes import code_named
 from tests.support.logs import Log, feed, sessionless
@@ -56,3 +59,15 @@ def test_a_record_stops_a_replay_whose_state_differs(monkeypatch):
         replayed.apply(record)
     replayed.checks_digests_after = record.index
     replayed.apply(record)
+
+
+def test_children_differ_if_a_switch_comes_between_two_divisions_of_a_sealed_state():
+    log, parent = Log(), Applier(Journals, code=OLD)
+    parent.apply(log.entry(sessionless(encode_call(Journals.append, "a", "b"))))
+    parent._change_seal(SealChange(SealAction.SEAL, cluster=1, attempt=1))
+    digests = set()
+    for _ in range(3):
+        first, _ = Division({0: 1, 1: 2}, 2).of_snapshot(parent, snapshot(parent))
+        digests.add(first.digest)
+        parent.apply(switch(log, OLD))
+    assert len(digests) == 3

@@ -13,6 +13,7 @@ from raftlog.core.versions import LEVEL, LOGS_CODE
 from raftlog.machine.event import BEGINNING
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.client.consistency import Level
+from statemachines.counter import Counter
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.node.deploying.support import (
     ENVIRONMENT,
@@ -387,3 +388,16 @@ async def test_a_restored_cluster_keeps_the_settings_of_its_hosts_apart(old, tmp
     await wait_for_equal_states(new)
     assert [own_fees(host) for host in new.hosts] == [[1, machine.fee]] * 3
     await new.stop()
+
+
+@till_test()
+async def test_a_standby_without_a_state_still_learns_the_current_group_list(world):
+    """Its other groups wait for that before they change their members."""
+    await restart(world, Dearer, *world.hosts[:2])
+    await wait_until_in_force(*world.hosts[:2])
+    outdated = world.hosts[2]
+    await until(lambda: deployer_of(outdated).standby and deployer_of(outdated).standby.why_no_state, 30)
+    await node_of(leader_of(world)).machines.add("counter", "statemachines.counter:Counter", Counter)
+    async with asyncio.timeout(10):
+        assert await node_of(outdated).machines.catch_up()
+    assert [group.name for group in node_of(outdated).machines.listed.groups] == ["counter"]
