@@ -151,6 +151,15 @@ def type_pairs(old: Schema, new: Schema) -> Iterator[tuple[TypeSchema, TypeSchem
                 yield from _paired([kind], [new_types[name]])
 
 
+def may_rename(old: Schema, new: Schema) -> bool:
+    """Return whether the state machine or one of its objects has both lost a field and gained another."""
+    objects = [
+        (old.attributes, new.attributes),
+        *((was.parts, now.parts) for was, now in type_pairs(old, new)),
+    ]
+    return any(was.keys() - now.keys() and now.keys() - was.keys() for was, now in objects)
+
+
 def call_pairs(old: MethodSchema, new: MethodSchema) -> Iterator[tuple[TypeSchema, TypeSchema]]:
     """Yield the corresponding result and parameter types of two versions of one method, nested ones included."""
     yield from _paired([old.result], [new.result])

@@ -30,6 +30,7 @@ from raftlog.node.results.expected_results import Mismatch
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.comparison import Comparison, without_failing
+from raftlog.upgrade.diff import may_rename
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
 from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced
@@ -263,7 +264,10 @@ class ProcessComparison:
         max_bytes = _MAX_LATE_SNAPSHOT_BYTES if self.is_late else MAX_SNAPSHOT_BYTES
         is_too_large = history.snapshot is not None and history.snapshot.size > max_bytes
         snapshot = None if is_too_large else history.snapshot
-        commands = self._commands(history, self._load(before, snapshot, history.in_force.versions))
+        version = self._load(before, snapshot, history.in_force.versions)
+        if not results_matter and not may_rename(self._old.schema(), self._new.schema()):
+            return CheckOutcome(0, "")  # the standby finds every other loss
+        commands = self._commands(history, version)
         membership, *rest = commands
         # Compare growing suffixes of the log, so that a check which runs out of time still has a verdict.
         for sample in (*([membership, *rest[-count:]] for count in _SHORT_PASSES), commands):

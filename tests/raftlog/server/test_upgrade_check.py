@@ -123,6 +123,14 @@ async def test_a_change_of_what_is_stored_is_found_without_commands_after_the_sn
 
 
 @pytest.mark.medium
+async def test_accepting_all_results_accepts_no_rename(shop: Edit, tmp_path: Path) -> None:
+    data = tmp_path / "n1"
+    await sell(data, shop())
+    renamed = shop(REWRITES["a renamed attribute"])
+    assert "seems to be Shop.turnover" in await refusal(data, renamed, accept_code="results")
+
+
+@pytest.mark.medium
 async def test_stray_files_in_every_folder_change_nothing(shop: Edit, tmp_path: Path) -> None:
     data, module = tmp_path / "n1", shop()
     data.mkdir()
