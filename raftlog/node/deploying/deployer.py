@@ -179,6 +179,7 @@ class Deployer:
         if applier.deployment is None:
             # The entries so far belong to that code too, so the state that they have given here is void.
             self._replica.replay.on_code_named(refusal.needed)
+            self._raft.state_rebuilt()
             restorer.begin()
         elif not applier.has_own_state:  # the switch to the own code was not committed after all
             restorer.begin()

@@ -401,3 +401,23 @@ async def test_a_standby_without_a_state_still_learns_the_current_group_list(wor
     async with asyncio.timeout(10):
         assert await node_of(outdated).machines.catch_up()
     assert [group.name for group in node_of(outdated).machines.listed.groups] == ["counter"]
+
+
+@till_test(level=LOGS_CODE - 1)
+async def test_digests_from_before_the_log_has_named_other_code_are_dropped(world):
+    """Two standbys compare their digests, and would report a divergence."""
+    await pay(world)
+    world.level = LEVEL
+    await restart(world, Till, *world.hosts[:2])
+    late = world.hosts[2]
+    await late.stop()
+    await late.start()
+    leader = await wait_for_leader(world)
+    while not ((switching := deployer_of(leader).switching) and switching.switch_index):  # noqa: ASYNC110
+        await asyncio.sleep(0.0001)
+    await late.crash()
+    await until(lambda: deployer_of(leader).deployment, 30)
+    await restart(world, Dearer, late)
+    own, right = (node_of(host).replica(0).raft.state.digests for host in (late, leader))
+    assert deployer_of(late).standby is not None
+    assert all(own.at(index) in (None, right.at(index)) for index in range(1, right.latest.index))
