@@ -466,6 +466,7 @@ class Replica:
         self.health.note_leader(now)
         self.proposals.check_leadership(now)
         self.deployer.run(now)
+        self.transfer.note_transfer()
         self.proposals.declare_handlers(now)
         self._blocked_handler.handle_overrun(now)
         if not self.apply_queue.stopped and not self.apply_queue.running and not self.is_standby:

@@ -115,7 +115,11 @@ class TransferTracker:
         elif leader is not None or (self.vacant_until is not None and now >= self.vacant_until):
             self.vacant_until = None
         self._was_leading, self._was_following = leads, leader is not None and not leads
-        self._was_transferring = raft.role.transfer_target is not None
+        self.note_transfer()
+
+    def note_transfer(self) -> None:
+        """Note a transfer that has begun since `note_leader`. The leadership may end before the next call of that."""
+        self._was_transferring = self._raft.role.transfer_target is not None
 
     def answer_when_ended(self, now: Micros) -> None:
         """Report the outcome to the callers if the transfer has ended. Call this after handling the core's events."""

@@ -5,12 +5,14 @@ import asyncio
 import msgspec
 import pytest
 
-from raftlog import CallFailed, CallUnknown, Context, Machine, command, query
+from raftlog import CallFailed, CallUnknown, Context, Machine, command, decode_result, encode_call, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.core.deployment import Stage
+from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL, LOGS_CODE
 from raftlog.machine.event import BEGINNING
+from raftlog.machine.state_machine import MACHINE
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.client.consistency import Level
 from statemachines.counter import Counter
@@ -38,6 +40,7 @@ from tests.support.cluster import (
     client_of,
     leader_of,
     node_of,
+    submit,
     wait_for_equal_states,
     wait_for_leader,
 )
@@ -421,3 +424,17 @@ async def test_digests_from_before_the_log_has_named_other_code_are_dropped(worl
     own, right = (node_of(host).replica(0).raft.state.digests for host in (late, leader))
     assert deployer_of(late).standby is not None
     assert all(own.at(index) in (None, right.at(index)) for index in range(1, right.latest.index))
+
+
+@till_test()
+async def test_commands_wait_for_a_crossing_instead_of_being_rejected(world):
+    """A rejected client would back off for a heartbeat interval, which is longer than a small state's crossing."""
+    leader = await wait_for_leader(world)
+    followers = [host for host in world.hosts if host is not leader]
+    await restart(world, Dearer, followers[0])
+    await followers[1].stop()
+    await followers[1].start()
+    while not node_of(leader).replica(0).raft.state.holds_log:  # noqa: ASYNC110
+        await asyncio.sleep(0.0001)
+    answers = submit(node_of(leader), [Command(0, 0, 0, MACHINE, Till.version, encode_call(Till.pay))])
+    assert [decode_result(Till.pay, result) for result in await answers.wait()] == [2]
