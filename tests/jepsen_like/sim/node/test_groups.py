@@ -16,6 +16,7 @@ from jepsen_like.faults import (
     RemoveGroup,
 )
 from jepsen_like.sim.node import run
+from jepsen_like.sim.node.clients.callers import CALLS_AFTER_END
 from jepsen_like.sim.plan import Snapshotting
 from jepsen_like.sim.swarm import FIRST_GROUPS_SEED, FIRST_LATER_SEED, draw
 from raftlog.storage import Wal
@@ -26,14 +27,18 @@ SNAPSHOTS = Snapshotting(entries=10, keep=2, takes=(1_000,))
 
 @pytest.mark.slow
 def test_groups_come_and_go_while_nodes_crash_lose_entries_and_are_replaced() -> None:
+    removed = START + SECOND // 2
+    # The name is not used again until the last client has stopped calling the removed group.
+    reused = removed + CALLS_AFTER_END + SECOND
     made = plan(
         AddGroup(at=SECOND, name="a"),
         AddGroup(at=SECOND, name="b", machine="sql"),
         Damage(at=START, node="n2", how="zero", place=0.7, down=200_000),
-        RemoveGroup(at=START + SECOND // 2, name="a"),
-        AddGroup(at=START + SECOND, name="a"),
-        MemberChange(at=START + 2 * SECOND, how="replace-later", nodes=("n4", "n1")),
-        Crash(at=START + 2 * SECOND + 300_000, nodes=("n1", "n2", "n3"), down=100_000),
+        RemoveGroup(at=removed, name="a"),
+        AddGroup(at=removed + SECOND // 2, name="a"),
+        MemberChange(at=reused, how="replace-later", nodes=("n4", "n1")),
+        Crash(at=reused + 300_000, nodes=("n1", "n2", "n3"), down=100_000),
+        span=reused + SECOND,
         snapshot=SNAPSHOTS,
     )
     seen = run_recorded(msgspec.structs.replace(made, non_members=1))
