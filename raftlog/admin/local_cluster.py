@@ -1,23 +1,20 @@
 """`LocalCluster`: runs a cluster on this host as child processes, which it can kill, restart, add and remove.
 
-Each node is a `NodeProcess`: a `raftlog serve` that exits when its parent does. `raftlog cluster` and tests use
+Each node is a `NodeProcess`, which exits when its parent does. `raftlog cluster` and tests use
 this module.
 """
 
 import asyncio
-import os
+import re
 import shutil
 import signal
-import subprocess
-import sys
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Self
-
-import msgspec
 
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, require_statuses, write_record
@@ -26,6 +23,8 @@ from raftlog.admin.deployments import why_not_in_force, why_rejected
 from raftlog.admin.group_view import group_views, select_groups
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled, commands
 from raftlog.admin.members.placement import drain
+from raftlog.admin.node_process import Launch, launch
+from raftlog.admin.node_process import NodeProcess as NodeProcess
 from raftlog.admin.redundancy import wait_for_verdict
 from raftlog.admin.values import StartProgress
 from raftlog.client.cluster_file import (
@@ -41,31 +40,28 @@ from raftlog.machine.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.storage.directory.identity import nesting_warning
+from raftlog.storage.local_disk import is_locked
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import require_asyncio
+from raftlog.util.first_run import OUTPUT_VARIABLE
+from raftlog.util.waiting import WaitReporter
 from raftlog.util.worker import refuse_if_importing
 
 ACCEPT_FILE = "accept-code"
 """While this file is in a cluster's directory, nodes start with its text as a further value of `--accept-code`."""
-_ERROR_PREFIX = "raftlog: "
-"""The prefix of every error message of the `raftlog` command."""
-_LOG_END_BYTES = 64 << 10
-"""How much of the end of a node's log file is read to find out why the node exited."""
-_TLS_VARIABLES = ("RAFTLOG_TLS_", "RAFTLOG_TOKEN", "RAFTLOG_ACCESS")
-"""Prefixes of environment variables that only nodes with TLS can use."""
+OUTPUT_FILE = "output.log"
+"""The file in a cluster's directory with the prints and tracebacks of the user's code, each once."""
+_NODE_FILE = re.compile(r"n[0-9]+(\.log)?")
 _READY_SECONDS = 2.0
 _POLL_SECONDS = 0.05
 _STATUS_SECONDS = 1.0
 _START_SECONDS = 60.0
 """How long a starting node may show no progress before the start counts as failed."""
-_REPORT_SECONDS = 5.0
 _STOP_SECONDS = 10.0
 _CHANGE_SECONDS = 60.0
 _RESIZE_SECONDS = 3600.0
 """The timeout for resizing a cluster. Old nodes may have gigabytes to read, and new nodes gigabytes to fetch."""
 _MAX_PORT = 65_535
-_STEADY_SECONDS = 10.0
-_BACKOFFS = (0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 
 
 class ReplayDiffers(ClusterFailed):
@@ -76,97 +72,11 @@ class CodeRejected(ClusterFailed):
     """A node runs, but its code cannot take over the state. The old code stays in force."""
 
 
-class NodeProcess:
-    """The `raftlog serve` child process of one node, and whether that process should be running."""
-
-    def __init__(self, directory: Path, entry: NodeEntry) -> None:
-        self.entry = entry
-        self.log = directory / f"{entry.name}.log"
-        """The file that receives the node's standard output and standard error."""
-        self.should_run = False
-        """Whether the node should be running. False after a kill or a removal, so that it is not restarted."""
-        self.removed = False
-        """Whether the node was removed from the cluster."""
-        self._data = directory / entry.name
-        self._process: subprocess.Popen[bytes] | None = None
-        self._started_at = 0.0
-        self._failures = 0
-        """The number of consecutive times that the process exited soon after starting."""
-
-    @property
-    def pid(self) -> int | None:
-        """The process id, or None if the process has exited. A process stopped by SIGSTOP still has its id."""
-        return self._process.pid if self._process is not None and self._process.poll() is None else None
-
-    @property
-    def exit_code(self) -> int | None:
-        """The exit code of the last process, negative for a signal. None while the process runs."""
-        assert self._process is not None, f"{self.entry.name} was never started"
-        return self._process.poll()
-
-    def start(self, flags: Sequence[str]) -> None:
-        """Start `raftlog serve` with these flags. The process exits when its standard input is closed."""
-        self.close_pipe()
-        # -P: the working directory is in the import path of `_environment`, if it is in ours
-        command = [sys.executable, "-P", "-m", "raftlog", "serve", "--parent-fd", "0"]
-        command += ["--name", self.entry.name, "--listen", self.entry.address, "--data-dir", str(self._data)]
-        with self.log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*command, *flags],
-                env=_environment(),
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-                process_group=0,
-            )
-        self.should_run = True
-        self._started_at = time.monotonic()
-
-    def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process, unless it has exited."""
-        if self._process is not None:
-            self._process.send_signal(number)
-
-    def kill(self) -> None:
-        """Kill the process with SIGKILL, and wait for it to exit."""
-        self.send_signal(signal.SIGKILL)
-        if self._process is not None:
-            self._process.wait()
-        self.close_pipe()
-
-    def close_pipe(self) -> None:
-        """Close the pipe to the process's standard input."""
-        if self._process is not None and self._process.stdin is not None:
-            self._process.stdin.close()
-
-    def restart_delay(self) -> float:
-        """Record an unexpected exit, and return the backoff in seconds before the next start."""
-        steady = time.monotonic() - self._started_at > _STEADY_SECONDS
-        self._failures = 0 if steady else self._failures + 1
-        return _BACKOFFS[min(max(self._failures - 1, 0), len(_BACKOFFS) - 1)]
-
-    def last_error(self) -> str:
-        """Return the last error message in the node's log file, or else the last line."""
-        lines = self._last_lines()
-        errors = [line.removeprefix(_ERROR_PREFIX) for line in lines if line.startswith(_ERROR_PREFIX)]
-        return (errors or lines or [f"it wrote nothing to {self.log}"])[-1]
-
-    def final_error(self) -> str:
-        """Return the last line of the node's log file if it is an error message, or else an empty string."""
-        last = (self._last_lines() or [""])[-1]
-        return last.removeprefix(_ERROR_PREFIX) if last.startswith(_ERROR_PREFIX) else ""
-
-    def _last_lines(self) -> list[str]:
-        with suppress(OSError), self.log.open("rb") as log:
-            log.seek(max(0, log.seek(0, os.SEEK_END) - _LOG_END_BYTES))
-            return log.read().decode(errors="replace").splitlines()
-        return []
-
-
 class LocalCluster:
     """A cluster whose nodes are child processes. `async with` starts the nodes, and stops them at the end.
 
-    The directory contains each node's data (`n1`, ...), each node's output (`n1.log`, ...) and `cluster.json`.
+    The directory contains each node's data (`n1`, ...), each node's log (`n1.log`, ...) and `cluster.json`.
+    `output.log` has what the state machines print and raise, and callers get an undeclared exception with its line.
     Using the same directory again restarts the same cluster. The children exit when this process does, however it
     exits and even if they are stopped, because each holds a pipe from it (see `raftlog.server.process`). Ctrl-C in
     the terminal reaches only this process.
@@ -196,6 +106,7 @@ class LocalCluster:
         own_front_ends: Iterable[str] = (),
         http_port: int | None = None,
         accept_code: str = "",
+        fresh: bool = False,
         supervised: bool = False,
         on_event: Callable[[str], None] = lambda text: None,
     ) -> None:
@@ -205,7 +116,7 @@ class LocalCluster:
             directory: the cluster's directory, which is created if it is missing.
             nodes: the number of nodes; an existing cluster is resized to it. None: the existing number, or three.
             machine: one or more state machines as `module:Class`, like `raftlog serve --machine`. None: the state
-                machine that the directory was created with, or the key-value store.
+                machine that last ran in the directory, or the key-value store.
             flags: more flags for every `raftlog serve`, such as `("--election-timeout", "300")`, or in tests
                 `("--disk-factory", "module:callable")`, which opens the data directory in place of `LocalDisk`.
             front_end_port: the first node's port for the state machine's front end; each later node uses the next
@@ -213,6 +124,7 @@ class LocalCluster:
             own_front_ends: names of further state machines whose front ends get free ports of their own.
             http_port: like `front_end_port`, for the console and the HTTP API.
             accept_code: the value of `raftlog serve --accept-code`, such as `results`.
+            fresh: delete the data of the cluster in `directory` first. Its addresses and class are kept.
             supervised: restart a node that exits unexpectedly.
             on_event: called with a message whenever a process starts or exits.
         """
@@ -226,9 +138,15 @@ class LocalCluster:
                 or f"nodes import the class by its name: instead of {machine_class!r} write 'module:Class' as a text"
             )
         self.directory = Path(directory)
-        self._nodes = nodes
-        named = [str(MachineFlag.parse(flag)) for flag in machines]
-        self._machine, self._further_machines = next(iter(named), None), named[1:]
+        self.requested_size = nodes
+        self.machines: Sequence[str] = [str(MachineFlag.parse(flag)) for flag in machines]
+        """The values of `--machine` for the nodes that start from now on. Empty for the key-value store."""
+        self.variables = {OUTPUT_VARIABLE: str(self.directory.absolute() / OUTPUT_FILE)}
+        """Further environment variables of the nodes."""
+        self.launch: Launch = partial(launch, variables=self.variables)
+        self._is_fresh = fresh
+        self._on_trial: NodeProcess | None = None
+        """The node that `deploy` is restarting. Its exit is the deployment's failure, and no cause for a restart."""
         self._flags = tuple(flags)
         self._accept_code = accept_code
         self._front_end_port = front_end_port
@@ -250,21 +168,22 @@ class LocalCluster:
     async def __aenter__(self) -> Self:
         require_asyncio("LocalCluster", "start the nodes with `raftlog cluster`")
         refuse_if_importing()
-        for flag in filter(None, (self._machine, *self._further_machines)):
+        for flag in self.machines:
             if reason := why_not_importable(MachineFlag.parse(flag).spec):
                 raise ClusterFailed(reason)
         cluster_file = self._load_cluster_file()
         (self.directory / ACCEPT_FILE).unlink(missing_ok=True)  # left by a `raftlog restart` that was killed
         if (warning := nesting_warning(self.directory)) is not None:
             self._on_event(f"warning: {warning}")
-        self._machine = cluster_file.machine
+        self.machines = self.machines or list(filter(None, [cluster_file.machine]))
         self._processes = [NodeProcess(self.directory, entry) for entry in cluster_file.nodes]
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._stop_all)
             await stack.enter_async_context(self._operator)
             for node in self._processes:
                 self._start(node)
-            await self._initialise()
+            with self._changing_class(cluster_file):
+                await self._initialise()
             if self._supervised:
                 tasks = await stack.enter_async_context(asyncio.TaskGroup())
                 stack.callback(tasks.create_task(self._supervise(), name="supervisor").cancel)
@@ -410,17 +329,18 @@ class LocalCluster:
         Gives up when no starting node has made progress for `seconds`. Raises ClusterFailed if an awaited node
         exits.
         """
-        pending, starts = list(nodes), _StartReporter(self._on_event)
+        pending, starts, waiting = list(nodes), _StartProgress(), WaitReporter(self._on_event)
         while True:
             asked_at = time.monotonic()
             statuses = await self._ask_statuses()
             pending = [node for node in pending if not reached(self._processes[node], statuses[node])]
             for node in (self._processes[node] for node in pending):
-                if node.pid is None and not (self._restarts and node.should_run):
+                if node.pid is None and not self._is_restarted(node):
                     raise ClusterFailed(f"{node.entry.name} ended: {node.last_error()}")
             starts.add(status for node in pending if (status := statuses[node]) is not None)
             if not pending or time.monotonic() - starts.progress_at > seconds:
                 return pending
+            waiting.report("; ".join(describe_start(self.names[node], statuses[node]) for node in pending))
             # Poll less often when the nodes are slow to respond.
             await asyncio.sleep(_POLL_SECONDS + min(time.monotonic() - asked_at, 1.0))
 
@@ -451,27 +371,56 @@ class LocalCluster:
     async def deploy(self, *, seconds: float = _CHANGE_SECONDS) -> None:
         """Restart the members one at a time with the files as they are now, and wait until that code is in force.
 
-        Each node stops only once `raftlog may-stop` allows that, unless the cluster is too small to ever allow it.
+        A serving node stops only once `raftlog may-stop` allows that, unless the cluster is too small to ever allow it.
 
         Raises:
             ClusterFailed: a node rejected the new code or could not be stopped, and the remaining nodes run
                 unchanged; or a step took longer than `seconds`.
         """
         statuses = await self._ask_statuses()
-        for node in sorted(self.members, key=lambda node: restart_rank(statuses[node])):
-            name = self.names[node]
-            verdict, _ = await wait_for_verdict(self._operator, self.addresses, [name], wait=seconds)
-            if not (verdict.may_stop or verdict.is_permanent):
-                raise ClusterFailed(str(verdict))
-            self.kill(node, signal.SIGTERM)
-            await self.restart(node)
-            await self.until_serving([node], seconds=seconds)
+        if not any(status is not None and status.serving for status in statuses):
+            await self.restart_together(
+                self.members
+            )  # no node could serve before a majority has the new code
+        else:
+            for node in sorted(self.members, key=lambda node: restart_rank(statuses[node])):
+                if (status := statuses[node]) is not None and status.serving:
+                    await self._until_may_stop(self.names[node], seconds)
+                self._on_trial = self._processes[node]
+                try:
+                    await self.restart_together([node])
+                    await self.until_serving([node], seconds=seconds)
+                finally:
+                    self._on_trial = None
         await self.until_serving(seconds=seconds)
-        deadline = time.monotonic() + seconds
+        deadline, waiting = time.monotonic() + seconds, WaitReporter(self._on_event)
         while pending := why_not_in_force(await self._ask_statuses()):
             if time.monotonic() > deadline:
                 raise ClusterFailed(f"the new code is not in force after {seconds:g} s: {pending}")
+            waiting.report(pending)
             await asyncio.sleep(_POLL_SECONDS)
+        self._write_cluster_file()
+
+    async def _until_may_stop(self, name: str, seconds: float) -> None:
+        waiting = WaitReporter(self._on_event)
+        verdict, _ = await wait_for_verdict(
+            self._operator, self.addresses, [name], wait=seconds, on_wait=waiting.report
+        )
+        if not (verdict.may_stop or verdict.is_permanent):
+            raise ClusterFailed(str(verdict))
+
+    async def restart_together(self, nodes: Sequence[int]) -> None:
+        """Stop some nodes in good order, whatever that does to the majority, start them, and wait until they respond.
+
+        Raises:
+            ClusterFailed: a node does not start.
+        """
+        for node in nodes:
+            self.kill(node, signal.SIGTERM)
+        for node in nodes:
+            await self.gone(node)
+            self._start(self._processes[node])
+        await self._until_answering(nodes)
 
     async def wipe(self, node: int) -> None:
         """Wait for a node's process to exit, delete its data, and start an empty node that replaces the member.
@@ -494,8 +443,7 @@ class LocalCluster:
             return
         self.own_front_ends = names
         for node in self.members:
-            self.kill(node, signal.SIGTERM)
-            await self.restart(node)
+            await self.restart_together([node])
 
     async def add(self, *, seconds: float = _CHANGE_SECONDS) -> int:
         """Start a new node, add it to the cluster, and wait until it votes in every group. Return the node's number.
@@ -542,18 +490,18 @@ class LocalCluster:
 
     def _write_cluster_file(self) -> None:
         entries = tuple(node.entry for node in self._processes if not node.removed)
-        ClusterFile(FORMAT, entries, self._machine).write(self.directory)
+        ClusterFile(FORMAT, entries, self._first_machine).write(self.directory)
 
     async def _resize(self) -> None:
         """Add or remove nodes until the cluster has the requested size."""
-        if self._nodes is None or self._nodes == len(self._processes):
+        if self.requested_size is None or self.requested_size == len(self._processes):
             return
         await self.until_serving(seconds=_RESIZE_SECONDS)
-        while len(self._processes) < self._nodes:
+        while len(self._processes) < self.requested_size:
             await self.add(seconds=_RESIZE_SECONDS)
-        if leaving := self.names[self._nodes :]:
+        if leaving := self.names[self.requested_size :]:
             await self._change(self._drain(leaving))
-        for node in reversed(range(self._nodes, len(self._processes))):
+        for node in reversed(range(self.requested_size, len(self._processes))):
             await self.remove(node)
 
     async def _drain(self, names: Sequence[str]) -> None:
@@ -593,8 +541,7 @@ class LocalCluster:
         self._wiped = addresses
         for node in map(self.addresses.index, addresses):
             self._on_event(f"{self.names[node]} has lost its data, and rejoins the cluster")
-            self.kill(node, signal.SIGTERM)
-            await self.restart(node)
+            await self.restart_together([node])
 
     async def _until_answering(self, nodes: Iterable[int]) -> None:
         """Wait until the nodes have read their logs and respond, for as long as they make progress."""
@@ -612,28 +559,54 @@ class LocalCluster:
 
     # -- processes
 
+    @property
+    def _first_machine(self) -> str | None:
+        return next(iter(self.machines), None)
+
     def _load_cluster_file(self) -> ClusterFile:
         """Read `cluster.json`, or create it for a new cluster."""
         cluster_file = ClusterFile.read(self.directory)
         if cluster_file is None:
-            return self._create_cluster_file()
-        if self._machine not in (None, cluster_file.machine or SHORT_NAMES["kv"]):
-            if not any((self.directory / entry.name).exists() for entry in cluster_file.nodes):
-                # No node has run the other machine yet: its name was probably mistyped.
-                cluster_file = msgspec.structs.replace(cluster_file, machine=self._machine)
-                cluster_file.write(self.directory)
-                return cluster_file
-            raise ClusterFailed(
-                f"{self.directory} holds a cluster that runs "
-                f"{cluster_file.machine or 'the key-value store'}, not {self._machine}: use another "
-                "directory"
+            cluster_file = ClusterFile.make(self.directory, self.requested_size, self._first_machine)
+        elif self._is_fresh:
+            self._delete_data()
+            founders = tuple(
+                NodeEntry(node.name, node.address) for node in cluster_file.nodes[: self.requested_size]
             )
+            cluster_file = ClusterFile(FORMAT, founders, self._first_machine or cluster_file.machine)
+        else:
+            return cluster_file
+        cluster_file.write(self.directory)
         return cluster_file
 
-    def _create_cluster_file(self) -> ClusterFile:
-        new = ClusterFile.make(self.directory, self._nodes, self._machine)
-        new.write(self.directory)
-        return new
+    def _delete_data(self) -> None:
+        """Delete the directories and logs of all nodes, also of removed nodes. Raises ClusterFailed if a node runs."""
+        paths = [path for path in self.directory.iterdir() if _NODE_FILE.fullmatch(path.name)]
+        if running := sorted(path.name for path in paths if is_locked(path)):
+            raise ClusterFailed(
+                f"nothing was deleted, because {running[0]} runs in {self.directory}: stop it first"
+            )
+        for path in paths:
+            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+
+    @contextmanager
+    def _changing_class(self, cluster_file: ClusterFile) -> Iterator[None]:
+        """Record another class once the nodes have started with it. Only they know if the class has merely moved."""
+        if self._first_machine in (None, cluster_file.machine or SHORT_NAMES["kv"]):
+            yield
+            return
+        try:
+            yield
+        except ClusterFailed as error:
+            raise ClusterFailed(
+                f"{self.directory} holds a cluster that runs {cluster_file.machine or 'the key-value store'}, not "
+                f"{self._first_machine}: {error}. To delete that cluster's data, run `raftlog cluster` with --fresh"
+            ) from error
+        self._write_cluster_file()
+
+    def _is_restarted(self, node: NodeProcess) -> bool:
+        """Return whether the supervisor starts a node again after its exit."""
+        return self._restarts and node.should_run and node is not self._on_trial
 
     def _start(self, node: NodeProcess) -> None:
         flags = list(self._flags)
@@ -644,15 +617,14 @@ class LocalCluster:
         elif node.entry.joins:  # means nothing to a node that has joined
             others = (other.entry.address for other in self._processes if other is not node)
             flags += [part for address in others for part in ("--join", address)]
-        if self._machine is not None:
-            flags += [f"--machine={machine}" for machine in (self._machine, *self._further_machines)]
+        flags += [f"--machine={machine}" for machine in self.machines]
         if front_end := self._front_end(node.entry):
             flags += ["--front-end", front_end]
         for name in self.own_front_ends:
             flags += ["--machine-front-end", f"{name}={self._front_end(node.entry, name)}"]
         if http := self._http(node.entry):
             flags += ["--http", http, "--http-on-demand"]
-        node.start(flags)
+        node.start(flags, self.launch)
 
     def _accepted_codes(self) -> str:
         """Return the value of `--accept-code` for a node that starts now, or "" to leave out the flag."""
@@ -685,7 +657,7 @@ class LocalCluster:
             await asyncio.sleep(_POLL_SECONDS)
             for node in self._processes:
                 name = node.entry.name
-                if node.pid is not None or not node.should_run:
+                if node.pid is not None or not self._is_restarted(node):
                     due.pop(node, None)
                 elif node.exit_code == EXIT_CODE:
                     self._on_event(f"{name} was removed, and has stopped")
@@ -693,31 +665,35 @@ class LocalCluster:
                 elif node not in due:
                     delay = node.restart_delay()
                     due[node] = time.monotonic() + delay
-                    self._on_event(f"{name} {_describe_exit(node)}; starting it again in {delay:g} s")
+                    self._on_event(f"{name} {node.describe_exit()}; starting it again in {delay:g} s")
                 elif time.monotonic() >= due[node]:
                     del due[node]
                     self._start(node)
                     self._on_event(f"{name} runs again as process {node.pid}")
 
 
-class _StartReporter:
-    """Reports the progress of nodes that are replaying their logs, and tracks when a node last made progress."""
+class _StartProgress:
+    """Tracks when a node that is replaying its log last made progress."""
 
-    def __init__(self, report: Callable[[str], None]) -> None:
-        self._report = report
+    def __init__(self) -> None:
         self._known: dict[str, StartProgress] = {}
-        self.progress_at = self._reported_at = time.monotonic()
+        self.progress_at = time.monotonic()
 
     def add(self, statuses: Iterable[StatusReply]) -> None:
-        """Record the latest status of each node, and report the progress every few seconds."""
-        now = time.monotonic()
+        """Record the latest status of each node."""
         starts = {status.name: start for status in statuses if (start := read_start(status)) is not None}
         if any(start.has_advanced_since(self._known.get(name)) for name, start in starts.items()):
             self._known |= starts
-            self.progress_at = now
-        if starts and now - self._reported_at > _REPORT_SECONDS:
-            self._reported_at = now
-            self._report("; ".join(f"{name} {start}" for name, start in starts.items()))
+            self.progress_at = time.monotonic()
+
+
+def describe_start(name: str, status: StatusReply | None) -> str:
+    """Say what keeps a starting node from serving."""
+    if status is None:
+        return f"{name} does not respond yet"
+    if (start := read_start(status)) is not None:
+        return f"{name} {start}"
+    return f"{name}: {next(iter(status.impairments), '') or status.why_not_ready or 'it knows no leader'}"
 
 
 def restart_rank(node: StatusReply | None) -> tuple[bool, int]:
@@ -752,26 +728,6 @@ def refuse_foreign_nodes(nodes: Mapping[str, StatusReply | None]) -> None:
         raise ClusterFailed(
             f"the nodes belong to different clusters, {listed}: put the directories back where they were"
         )
-
-
-def _environment() -> dict[str, str]:
-    """Return the environment for a node, with this process's import path so that the node finds the user's modules.
-
-    TLS and access variables are dropped: they are meant for another cluster, and these nodes use loopback without
-    TLS.
-    """
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(_TLS_VARIABLES)}
-    return {**inherited, "PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}
-
-
-def _describe_exit(node: NodeProcess) -> str:
-    code = node.exit_code
-    assert code is not None, "the process must have exited"
-    return (
-        f"was ended by {signal.Signals(-code).name}"
-        if code < 0
-        else f"ended with {code}: {node.last_error()}"
-    )
 
 
 def _numbered_address(first_port: int | None, entry: NodeEntry) -> str:

@@ -10,13 +10,16 @@ from pathlib import Path
 import click
 
 from raftlog.admin import Operator, StatusReply
-from raftlog.admin.local_cluster import NodeProcess
+from raftlog.admin.local_cluster import describe_start
+from raftlog.admin.node_process import NodeProcess
 from raftlog.admin.status import NodeStatuses, cluster_problem
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import resolve_addresses
 from raftlog.cli.parameters import DIRECTORY
+from raftlog.cli.terminal import print_note
 from raftlog.client.cluster_file import NodeEntry
 from raftlog.storage.local_disk import locking_process
+from raftlog.util.waiting import WaitReporter
 
 _POLL_SECONDS = 0.1
 _MAX_UNREACHABLE_SECONDS = 60.0
@@ -82,9 +85,13 @@ class LocalNodes:
             CommandFailed: the stopped node does not start again.
         """
         process = NodeProcess(self._directory, NodeEntry(ended.name, ended.client_address))
-        seen_at = time.monotonic()
+        process.skip_earlier_output()
+        seen_at, waiting = time.monotonic(), WaitReporter(print_note)
         while not reached(answers := await self._operator.statuses(self._addresses)):
-            if isinstance(answers[ended.client_address], StatusReply):
+            status = answer if isinstance(answer := answers[ended.client_address], StatusReply) else None
+            is_back = status is not None and status.serving
+            waiting.report((is_back and cluster_problem(answers)) or describe_start(ended.name, status))
+            if status is not None:
                 seen_at = time.monotonic()
             elif error := process.final_error():
                 raise CommandFailed(f"{ended.name} does not start: {error}")

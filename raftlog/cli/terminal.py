@@ -65,6 +65,12 @@ def print_note(text: str, above: Progress | None = None) -> None:
         console.print(printable(text), style="dim", soft_wrap=True)
 
 
+def print_error(*lines: str) -> None:
+    """Print the lines of an error that does not end the command to standard error, ignoring write errors."""
+    with suppress(OSError):
+        _error_console().print("\n".join(map(printable, lines)), style="red", soft_wrap=True)
+
+
 def spinner(text: str) -> AbstractContextManager[object]:
     """Return a context manager that shows a spinner with `text` if standard error is a terminal."""
     console = _error_console()

@@ -13,6 +13,7 @@ from raftlog.util.text import decode_text, read_file
 
 FILE = "cluster.json"
 FORMAT = 1
+DEFAULT_NODES = 3
 LOCALHOST = "127.0.0.1"
 
 _PORTS = range(21_000, 32_000)
@@ -77,7 +78,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ClusterFailed(f"{directory} is not empty and holds no {FILE}: take another directory")
         except OSError as error:
             raise ClusterFailed(f"{directory} cannot be used: {error.strerror}") from None
-        ports = reserve_ports(3 if nodes is None else nodes)
+        ports = reserve_ports(DEFAULT_NODES if nodes is None else nodes)
         entries = (NodeEntry(f"n{n}", f"{LOCALHOST}:{port}") for n, port in enumerate(ports, 1))
         return cls(FORMAT, tuple(entries), machine)
 

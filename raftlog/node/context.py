@@ -50,6 +50,8 @@ class NodeContext(Protocol):
     """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
     codes: Codes | None
     """Identifies classes, and runs earlier code. If None, the node names no code, and runs all entries."""
+    explains_faults: bool
+    """Whether callers get the text and the line of an undeclared exception."""
     started_at: Micros
     """The wall-clock time at which the node was started."""
     digest_budget: DigestBudget
@@ -123,6 +125,7 @@ class GroupContext:
         self.archived = node.archived
         self.surroundings = node.surroundings
         self.codes = node.codes
+        self.explains_faults = node.explains_faults
         self.started_at = node.started_at
         self.count_crossings = node.count_crossings
         self.awaits_deployment = node.awaits_deployment

@@ -169,6 +169,7 @@ class Node:
         unchecked: Iterable[GroupId] = (),
         skipped_checks: SkippedChecks | None = None,
         codes: Codes | None = None,
+        explains_faults: bool = False,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -215,6 +216,7 @@ class Node:
             skipped_checks: collects the checks that could not run, if the caller has checks of its own.
             codes: identifies classes, and runs earlier code. Without it the log names no code, and a changed class
                 replays old commands.
+            explains_faults: callers get the text and the line of an undeclared exception.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -242,6 +244,7 @@ class Node:
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
         self.codes = codes
+        self.explains_faults = explains_faults
         self.started_at = clock.wall()
         self.skipped_checks = skipped_checks or SkippedChecks(on_event)
         self.digest_budget = DigestBudget(clock.monotonic())

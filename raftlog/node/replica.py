@@ -131,6 +131,7 @@ class Replica:
             skipped=skipped,
             folder=context.scratch,
             code=None if context.codes is None else context.codes.code_of(machine),
+            explains_faults=context.explains_faults,
         )
         self.apply_queue.on_late = context.schedule_run
         self.applier = self.apply_queue.applier
@@ -410,6 +411,8 @@ class Replica:
             raft.end_pause(now)
         if raft.leadership is not self._leadership:
             self._leadership, full = raft.leadership, True
+            if raft.leads:
+                self.apply_queue.led_term = raft.state.term
             self.wake_leadership_watchers()
         if full:
             self._start_full_run(now)
@@ -716,7 +719,7 @@ class Replica:
             self.raft.applied(entry.index, applied.digest, now)
         self.state_digests.on_applied(entry, self.applier, recent=entry.index > self._replay_to)
         self.deployer.on_applied(entry, now)
-        self.proposals.answer_callers(entry, applied.results)
+        self.proposals.answer_callers(entry, applied.replies)
 
     def on_followed(self, entry: Entry, digest: int) -> None:
         """Note an entry that a standby's helper has applied."""

@@ -1,9 +1,10 @@
 """Opens a server's HTTP port, and loads the HTTP application either at once or on the first connection."""
 
 import asyncio
+import os
 import socket
 from collections.abc import Coroutine
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from importlib import import_module
 
 from raftlog.server.address import Address, http_bind_error_message
@@ -12,6 +13,9 @@ from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.port import GrpcPort
+
+_BACKLOG_SECONDS = 5.0
+_POLL_SECONDS = 0.01
 
 
 class HttpListener:
@@ -63,6 +67,9 @@ class HttpListener:
         return "http" if self._context.tls is None else "https"
 
     def _bind(self) -> socket.socket:
+        if (descriptor := self._context.options.http_fd) is not None:
+            os.set_inheritable(descriptor, False)
+            return self._stack.enter_context(socket.socket(fileno=descriptor))
         family = socket.AF_INET6 if ":" in self.address.host else socket.AF_INET
         try:
             bound = socket.create_server((self.address.host, self.address.port), family=family)
@@ -74,13 +81,23 @@ class HttpListener:
     async def _serve_on_first_connection(self, bound: socket.socket) -> None:
         """Wait for the first connection, then load the application while it waits in the backlog."""
         loop, connection_waiting = asyncio.get_running_loop(), asyncio.Event()
+        until = loop.time() + _BACKLOG_SECONDS
         loop.add_reader(bound.fileno(), connection_waiting.set)
         try:
             await connection_waiting.wait()
         finally:
             loop.remove_reader(bound.fileno())
         await asyncio.to_thread(import_module, "raftlog.server.http_app")
+        if self._context.options.http_fd is not None:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until):
+                    while not self._runs_own_code():  # noqa: ASYNC110 - no single event says so
+                        await asyncio.sleep(_POLL_SECONDS)
         await self._serve(bound.dup())
+
+    def _runs_own_code(self) -> bool:
+        node = self._server.node
+        return node is not None and node.serving and not any(map(node.stands_by, node.groups()))
 
     async def _serve(self, bound: socket.socket | None) -> None:
         from raftlog.server.http_app import HttpApp  # aiohttp takes a quarter of a second to import

@@ -1,9 +1,9 @@
 """Configures a server process to log one line per event to standard error, as key=value pairs or JSON."""
 
 import logging
-import sys
 from collections.abc import Mapping
 
+from raftlog.server.terminal import ShownRecords, log_stream
 from raftlog.util.lazy_import import hide_package
 from raftlog.util.text import printable
 
@@ -37,9 +37,9 @@ def configure_logging(*, as_json: bool, **always: object) -> None:
             *renderers,
         ],
     )
-    handler = logging.StreamHandler(sys.stderr)
+    handler = logging.StreamHandler(log_stream())
     handler.setFormatter(formatter)
-    logging.basicConfig(handlers=[handler], level=logging.INFO, force=True)
+    logging.basicConfig(handlers=[handler, ShownRecords()], level=logging.INFO, force=True)
     structlog.configure(
         processors=[*shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
         logger_factory=structlog.stdlib.LoggerFactory(),

@@ -15,13 +15,17 @@ from raftlog.machine.naming import SHORT_NAMES, why_not_importable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
-from raftlog.util.text import describe_error
+from raftlog.util.tracebacks import describe_with_line
 from raftlog.util.worker import importing_machine
 from raftlog.util.worker.machine_import import OWN_PACKAGE, import_bundled
 
 
 class BadMachine(ValueError):
     """A spec does not name a state machine that can be served. The message says what is wrong and how to fix it."""
+
+
+class MissingClass(BadMachine):
+    """The module or the class that a spec names does not exist."""
 
 
 def load_listed_machine(
@@ -100,7 +104,7 @@ def _import_module(spec: str, name: str) -> object:
             return import_pinned(name)
     except ModuleNotFoundError as error:
         if error.name is not None and (name == error.name or name.startswith(error.name + ".")):
-            raise BadMachine(
+            raise MissingClass(
                 why_not_importable(spec)
                 or f"state machine {spec!r}: there is no module {error.name!r}; run from the directory "
                 "that holds it, or install it"
@@ -110,7 +114,7 @@ def _import_module(spec: str, name: str) -> object:
         ) from error
     except (Exception, SystemExit) as error:  # a user's module may raise anything
         raise BadMachine(
-            f"state machine {spec!r}: its module failed to load: {describe_error(error)}"
+            f"state machine {spec!r}: its module failed to load: {describe_with_line(error)}"
         ) from error
 
 
@@ -118,9 +122,10 @@ def _resolve_attribute(spec: str, module: object, path: str) -> object:
     attribute = module
     for name in path.split("."):
         if not hasattr(attribute, name):
-            raise BadMachine(
+            raise MissingClass(
                 why_not_importable(spec)
-                or f"state machine {spec!r}: the module has no {path!r}; it has: {_machines_in(module)}"
+                or f"state machine {spec!r}: the module has no {path!r}; it has: "
+                f"{', '.join(machines_in(module)) or 'no state machine'}"
             )
         attribute = getattr(attribute, name)
     return attribute
@@ -142,7 +147,9 @@ def _validate_class(spec: str, candidate: object) -> type[StateMachine]:
     except MachineRefused as error:
         raise BadMachine(f"state machine {spec!r} cannot be served: {error}") from error
     except (Exception, SystemExit) as error:
-        raise BadMachine(f"state machine {spec!r}: its __init__ raised {describe_error(error)}") from error
+        raise BadMachine(
+            f"state machine {spec!r}: its __init__ raised {describe_with_line(error)}"
+        ) from error
     return candidate
 
 
@@ -160,12 +167,12 @@ def _required_parameters(machine: type[StateMachine]) -> list[str]:
     ]
 
 
-def _machines_in(module: object) -> str:
-    names = [
-        name
+def machines_in(module: object) -> dict[str, type[StateMachine]]:
+    """Return the state machine classes that a module defines or imports, by name."""
+    return {
+        name: value
         for name, value in sorted(vars(module).items())
         if isinstance(value, type)
         and issubclass(value, StateMachine)
         and value not in (StateMachine, Machine)
-    ]
-    return ", ".join(names) or "no state machine"
+    }

@@ -155,6 +155,7 @@ class NodeRunner:
             free_bytes=lambda: None if (space := self._context.space.recent()) is None else space.free,
             unchecked=[group for check in self._pending_checks for group in check.pending],
             skipped_checks=self._context.skipped_checks,
+            explains_faults=options.explains_faults,
             codes=ports.codes(directory.folder, self._mark_in_force),
         )
 

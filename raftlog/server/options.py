@@ -74,6 +74,11 @@ class ServeOptions:
     The node starts a quarter of a second sooner. Do not set this if raftlog may be upgraded on disk while the node
     runs.
     """
+    http_fd: int | None = None
+    """With `http_on_demand`: a socket that listens at `http`, and that a supervisor keeps open between processes.
+
+    Connections wait in its backlog, for a few seconds at most, until the node serves with its own code.
+    """
     front_end: Address | None = None
     """The address for clients of a front end, such as Kafka's (`raftlog docs topics`). None disables it.
 
@@ -139,6 +144,8 @@ class ServeOptions:
 
     The newest commands are compared even if that takes longer.
     """
+    explains_faults: bool = False
+    """For development: callers get the text and the line of an undeclared exception, which may reveal secrets."""
     drain_seconds: float = 5.0
     """Max seconds that a shutdown waits for requests in flight."""
     disk_factory: DiskFactory = LocalDisk

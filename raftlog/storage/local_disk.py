@@ -399,6 +399,17 @@ def _lock(directory: Path, *, read_only: bool) -> int | None:
     return descriptor
 
 
+def is_locked(directory: Path) -> bool:
+    """Return whether a node runs in the directory."""
+    try:
+        descriptor = _lock(directory, read_only=True)
+    except StorageRefused as refusal:
+        return isinstance(refusal.__cause__, BlockingIOError)
+    if descriptor is not None:
+        os.close(descriptor)
+    return False
+
+
 def locking_process(directory: Path) -> int | None:
     """Return the id of the process that last locked the directory, or None if it is unknown."""
     try:

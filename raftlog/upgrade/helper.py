@@ -123,15 +123,29 @@ _AnyRequest: Any = _Open | _Restore | _Apply | _Step | _UndoResult | _Dependenci
 # -- in the parent
 
 
+_spares: list[tuple[Worker, ExitStack]] = []
+
+
+def _new_worker() -> Worker:
+    return Worker((sys.executable, "-m", __name__), hash_seed=1, own_group=True)
+
+
+def start_spare_helper() -> None:
+    """Start the process of the next `HelperProcess` now, so that a deployment does not wait for its imports."""
+    with suppress(OSError):
+        stack = ExitStack()
+        _spares.append((stack.enter_context(_new_worker()), stack))
+
+
 class HelperProcess:
     """A helper process, which starts with its first state and is killed when its last state is closed."""
 
     def __init__(self, stored: Path | None, spec: str) -> None:
         self._stored = "" if stored is None else str(stored.absolute())
         self._spec = spec
-        self._worker = Worker((sys.executable, "-m", __name__), hash_seed=1, own_group=True)
+        self._stack: ExitStack | None
+        self._worker, self._stack = _spares.pop() if _spares else (_new_worker(), None)
         self._thread = one_thread_executor("old code")
-        self._stack: ExitStack | None = None
         self._numbers = count()
         self._handles: set[int] = set()
         self._calling = threading.Lock()

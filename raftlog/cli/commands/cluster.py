@@ -1,6 +1,7 @@
 """`raftlog cluster`: starts several nodes on this host, initialises them once, and supervises them."""
 
 import asyncio
+import re
 import shlex
 import signal
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -17,15 +18,16 @@ from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.local_cluster import CodeRejected, LocalCluster, ReplayDiffers
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members
 from raftlog.admin.splits import split_machine
-from raftlog.admin.status import settled_status
+from raftlog.admin.status import cluster_warnings, settled_status
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.local_nodes import accept_code_option
 from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, layout_options, read_directory
+from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
-from raftlog.cli.terminal import print_note, spinner
+from raftlog.cli.terminal import print_error, print_note, spinner
 from raftlog.client.blocking import BlockingClient
 from raftlog.client.cluster_file import FILE, ClusterFailed
 from raftlog.core.split import public_name
@@ -61,6 +63,8 @@ _EXAMPLES = {
     help="Where the nodes keep their data; the same directory starts the same cluster again.",
 )
 @click.option("--machine", multiple=True, help=f"{MACHINES_HELP}  [default: the key-value store]")
+@click.option("--reload", is_flag=True, help="Deploy your files whenever you save one. The data is kept.")
+@click.option("--fresh", is_flag=True, help="Delete the data of the cluster in --dir, and start empty.")
 @layout_options
 @click.option("--election-timeout", type=ELECTION_TIMEOUT, help="Milliseconds; see `raftlog serve`.")
 @click.option("--heartbeat", type=HEARTBEAT, help="Milliseconds; see `raftlog serve`.")
@@ -89,6 +93,8 @@ def command(
     nodes: int | None,
     directory: Path,
     machine: tuple[str, ...],
+    reload: bool,
+    fresh: bool,
     shards: dict[str, int],
     replicas: dict[str, int],
     election_timeout: int | None,
@@ -101,12 +107,20 @@ def command(
 ) -> None:
     """Run several nodes on this host until Ctrl-C, restarting any node that exits.
 
+    The terminal shows what your class prints, logs and raises, and `breakpoint()` opens a debugger.
+
     A node is restarted after 0.2 seconds, or after a longer backoff if it keeps exiting. Every `topics` state
     machine gets Kafka ports. All ports are on loopback, and open to every user of this host. Other commands find
     the nodes with --dir, through the file cluster.json.
 
     With --json, the nodes are printed as one document as soon as they are serving.
     """
+    if reload and faults:
+        raise click.UsageError(
+            "--faults cannot be combined with --reload: see `raftlog fault --help` for deployments"
+        )
+    if reload:  # the old code's results stay, and new results are the point of an edit
+        accept_code = ",".join(filter(None, (accept_code, "results")))
     classes = find_machines(machine)  # as the nodes do
     with_front_end = [name for name, kind in classes.items() if has_front_end(kind)]
     flags = ["--direct-port", "0"] if direct else []
@@ -125,7 +139,7 @@ def command(
         for flag, counts in ("--shards", shards), ("--replicas", replicas):
             flags += (f"{flag}={name}={count}" for name, count in counts.items())
         # Nodes never split by themselves, but this command knows that a new cluster is empty.
-        if (first := next(iter(classes))) in shards and not (directory / FILE).exists():
+        if (first := next(iter(classes))) in shards and (fresh or not (directory / FILE).exists()):
             if reason := why_not_divisible(classes[first]):
                 raise click.UsageError(f"the first state machine gets its shards by a split, and {reason}")
             split_first = partial(
@@ -140,6 +154,7 @@ def command(
         own_front_ends=with_front_end[1:],
         http_port=http_port,
         accept_code=accept_code,
+        fresh=fresh,
         supervised=True,
         on_event=print_note,
     )
@@ -150,9 +165,15 @@ def command(
             timing = {"election_timeout": election_timeout, "heartbeat": heartbeat}
             asyncio.run(run(cluster, invocation, machine, timing, (http_port, front_end_port), direct=direct))
         else:
-            asyncio.run(_run(cluster, invocation, with_front_end, split_first))
-    except* (ClusterFailed, ChangeNotDone, ChangeUnknown) as failed:
-        raise CommandFailed(str(failed.exceptions[0])) from failed
+            asyncio.run(_run(cluster, invocation, with_front_end, split_first, reload=reload))
+    except Exception as raised:
+        if isinstance(error := _first_leaf(raised), ClusterFailed | ChangeNotDone | ChangeUnknown):
+            raise CommandFailed(str(error)) from raised
+        raise error from error.__cause__
+
+
+def _first_leaf(error: BaseException) -> BaseException:
+    return _first_leaf(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
 
 
 async def _run(
@@ -160,11 +181,23 @@ async def _run(
     invocation: Invocation,
     with_front_end: Sequence[str],
     split_first: Callable[[Members], Awaitable[object]] | None = None,
+    *,
+    reload: bool = False,
 ) -> None:
-    stop = asyncio.Event()
+    stop, output, reloader = asyncio.Event(), NodeOutput(cluster.variables), None
     async with AsyncExitStack() as stack:
+        await stack.enter_async_context(output.shown())
         with spinner("starting the nodes"):
+            if reload:
+                from raftlog.cli.reload.reloader import Reloader
+
+                reloader = Reloader(cluster, output)
+                await stack.enter_async_context(reloader.launching())
             await stack.enter_async_context(cluster)
+            stack.callback(output.close_debugger, for_good=True)
+            if reloader is not None:  # already now: the code in the files may be unable to take over the data
+                tasks = await stack.enter_async_context(asyncio.TaskGroup())
+                stack.callback(tasks.create_task(reloader.run(partial(_further_machines, cluster))).cancel)
             await until_serving(cluster)
             # The directory may hold state machines that no flag names.
             served = await _front_end_machines(cluster, with_front_end)
@@ -187,26 +220,69 @@ async def _run(
         # Install the handlers only now, so that Ctrl-C aborts the startup.
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        await _report_added_front_ends(cluster, with_front_end, served, stop)
+        if reloader is not None:
+            print_note("saving a file reloads it")
+            reloader.prepare()
+
+        def is_busy() -> bool:
+            return output.is_debugging or (reloader is not None and reloader.is_reloading)
+
+        async with asyncio.TaskGroup() as tasks:
+            warnings = tasks.create_task(_report_warnings(cluster, is_busy))
+            await _report_added_front_ends(cluster, with_front_end, served, stop)
+            warnings.cancel()
         print_note("stopping")
 
 
-async def _front_end_machines(cluster: LocalCluster, with_front_end: Sequence[str]) -> list[ServedMachine]:
-    """Return the cluster's `Topics` state machines, and those named in `with_front_end`, oldest first."""
+async def _report_warnings(cluster: LocalCluster, is_busy: Callable[[], bool]) -> None:
+    """Print each warning of `raftlog status` that lasts, such as a failed migration or a command that never ends."""
+    shown, earlier = set[str](), set[str]()
+    while True:
+        await asyncio.sleep(_WATCH_SECONDS)
+        statuses = await cluster.statuses()
+        if is_busy() or not all(statuses[node] for node in cluster.members):  # the supervisor reports exits
+            earlier = set()
+            continue
+        answers = {
+            address: status for address, status in zip(cluster.addresses, statuses, strict=True) if status
+        }
+        # Without numbers, the same warning of several nodes and moments counts once.
+        current = {re.sub(r"[0-9]+", "", text): text for text in cluster_warnings(answers)}
+        for key in sorted(current.keys() & earlier - shown):
+            print_error(f"warning: {current[key]}")
+        shown, earlier = current.keys() & (earlier | shown), set(current)
+
+
+async def _list_machines(cluster: LocalCluster, level: Level = Level.LINEARIZABLE) -> Sequence[ServedMachine]:
+    """Return the cluster's state machines, oldest first. Raises ClusterFailed."""
 
     def read() -> Sequence[ServedMachine]:
         with BlockingClient(cluster.addresses) as client:
             try:
-                directory = read_directory(client.options(deadline=_READ_SECONDS))
+                directory = read_directory(client.options(deadline=_READ_SECONDS), level)
             except CallError:  # the first state machine may have halted, which must not end this command
                 directory = read_directory(client, Level.LOCAL)
         return () if directory is None else directory.machines
 
     try:
-        machines = await asyncio.to_thread(read)
+        return await asyncio.to_thread(read)
     except CallError as error:
         raise ClusterFailed(f"the nodes do not list their state machines: {error}") from error
+
+
+async def _front_end_machines(cluster: LocalCluster, with_front_end: Sequence[str]) -> list[ServedMachine]:
+    """Return the cluster's `Topics` state machines, and those named in `with_front_end`, oldest first."""
+    machines = await _list_machines(cluster)
     return [machine for machine in machines if _TOPICS in machine.classes or machine.name in with_front_end]
+
+
+async def _further_machines(cluster: LocalCluster) -> Sequence[ServedMachine]:
+    """Return the state machines after the first. Most clusters have none, which their statuses show at once."""
+    if any(status.list_changes for status in await cluster.statuses() if status is not None):
+        with suppress(ClusterFailed):
+            machines = await _list_machines(cluster, Level.LOCAL)
+            return [each for each in machines if each.spec and not (each.shard or each.is_first)]
+    return ()
 
 
 def _need_own_port(served: Sequence[ServedMachine]) -> list[str]:

@@ -25,7 +25,8 @@ from raftlog.admin.status import NodeStatuses
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.local_nodes import LocalNodes, accept_code_option, directory_option, has_restarted
-from raftlog.cli.terminal import spinner
+from raftlog.cli.terminal import print_note, spinner
+from raftlog.util.waiting import WaitReporter
 
 _WAIT_SECONDS = 120.0
 """How long to wait for lagging replicas before a node is stopped, and for the new code to take over."""
@@ -59,11 +60,13 @@ async def _restart(directory: Path, accept_code: str) -> tuple[list[str], NodeSt
         answers = await nodes.statuses()
         with _accepting(directory, accept_code):
             deadline = time.monotonic() + (_RETURN_SECONDS if accept_code else 0)
+            waiting = WaitReporter(print_note)
             while len(running := _restartable(answers)) < len(answers):
                 if time.monotonic() >= deadline:
                     raise CommandFailed(
                         f"not all nodes serve, so none was stopped: see `raftlog status --dir {directory}`"
                     )
+                waiting.report("not all nodes serve")
                 await asyncio.sleep(_POLL_SECONDS)
                 answers = await nodes.statuses()
             for node in running:
@@ -101,7 +104,9 @@ async def _until_may_stop(
     operator: Operator, answers: NodeStatuses, node: StatusReply, directory: Path
 ) -> None:
     with spinner(f"waiting until {node.name} may stop"):
-        verdict, _ = await wait_for_verdict(operator, list(answers), [node.name], wait=_WAIT_SECONDS)
+        verdict, _ = await wait_for_verdict(
+            operator, list(answers), [node.name], wait=_WAIT_SECONDS, on_wait=WaitReporter(print_note).report
+        )
     # A state machine with one or two replicas cannot serve throughout, however long we wait.
     if not (verdict.may_stop or verdict.is_permanent):
         raise CommandFailed(f"{verdict}. The restart ends here: see `raftlog status --dir {directory}`")
@@ -124,7 +129,7 @@ def _is_back(ended: StatusReply, answers: NodeStatuses) -> bool:
 
 
 async def _until_in_force(nodes: LocalNodes) -> NodeStatuses:
-    deadline = time.monotonic() + _WAIT_SECONDS
+    deadline, waiting = time.monotonic() + _WAIT_SECONDS, WaitReporter(print_note)
     with spinner("waiting until the new code is in force"):
         while pending := why_not_in_force((answers := await nodes.statuses()).values()):
             for node in answers.values():
@@ -132,5 +137,6 @@ async def _until_in_force(nodes: LocalNodes) -> NodeStatuses:
                     raise CommandFailed(f"{node.name}: {cause}")
             if time.monotonic() > deadline:
                 raise CommandFailed(f"all nodes have restarted, but the new code is not in force: {pending}")
+            waiting.report(pending)
             await asyncio.sleep(_POLL_SECONDS)
     return answers

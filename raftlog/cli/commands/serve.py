@@ -40,6 +40,7 @@ from raftlog.server import Address, BadMachine, BadOptions, CannotServe, ServeOp
 from raftlog.server.logging_setup import log_warning
 from raftlog.server.process import ServerFailed, run
 from raftlog.server.server import refuse_optimised
+from raftlog.server.terminal import connect_terminal
 from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 from raftlog.util.failpoints import Action
 from raftlog.util.text import NotText, decode_text, read_file
@@ -264,6 +265,12 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
 @click.option(
     "--http-on-demand", is_flag=True, hidden=True, help="Load the HTTP server on the first request."
 )
+@click.option(
+    "--check-seconds", default=10.0, hidden=True, help="Time to compare a changed class; 0 skips that."
+)
+@click.option(
+    "--http-fd", type=click.IntRange(0), hidden=True, help="A socket that listens at --http already."
+)
 @click.option("--disk-factory", hidden=True, help="module:callable that opens the data directory; for tests.")
 @click.pass_obj
 def command(
@@ -306,6 +313,7 @@ def command(
         )
     try:
         refuse_optimised()
+        is_local = connect_terminal(log_warning)
         click.get_current_context().with_resource(pinned_imports())
         (name, first), *further = find_machines(machine).items()
         served = ServeOptions(
@@ -317,6 +325,7 @@ def command(
             join=_parse_join(join, replace, learner=learner),
             initial=_parse_initial_cluster(initial, None if cluster else initial_size, joins=bool(join)),
             cluster=_parse_cluster(cluster, initial_size),
+            explains_faults=is_local,
             tls=invocation.tls(),
             settings=Settings(
                 election_timeout=election_timeout * 1000, heartbeat=heartbeat * 1000, thrifty=thrifty

@@ -18,7 +18,7 @@ from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
 from raftlog.admin.deployments import describe_codes, known_codes
 from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import describe_handlers, known_handlers
-from raftlog.admin.local_cluster import NodeProcess
+from raftlog.admin.node_process import NodeProcess
 from raftlog.admin.outages import describe_tolerance, unreachable_members
 from raftlog.admin.record_groups import describe_record_group, known_record_groups
 from raftlog.admin.redundancy import Redundancy

@@ -224,6 +224,8 @@ class Applier:
         self.max_durations = self._runner.max_durations
         """The longest recent duration of each command, by method name."""
         self._on_fault = on_fault
+        self.explains_faults = False
+        """Whether the result of a query names its undeclared exception."""
         self._is_applying = False
         self.query_count = 0
         """The number of queries that have begun."""
@@ -719,8 +721,8 @@ class Applier:
             return self._report_query_fault(method, error)
 
     def _report_query_fault(self, method: str, error: BaseException) -> Result:
-        self._on_fault(FaultReport(self.applied.index, None, method, error))
-        return FAULT
+        self._on_fault(report := FaultReport(self.applied.index, None, method, error))
+        return report.as_reply() if self.explains_faults else FAULT
 
     def _machine_of(self, number: int) -> StateMachine | None:
         if number == MACHINE:

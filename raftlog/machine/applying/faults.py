@@ -12,8 +12,10 @@ from typing import NamedTuple
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
 from raftlog.core.versions import ANSWERS_INTERRUPTS
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
+from raftlog.util.tracebacks import describe_with_line
 
 ANSWERS_ALL_FAULTS = 2
 """The feature level from which nearly every exception becomes the result FAULT.
@@ -121,6 +123,10 @@ class FaultReport:
     """Whether a client waits for the result. No client waits for a migration, a timer or the end of a session."""
     timer: str = ""
     """A description of the timer that ran the command; empty if no timer did."""
+
+    def as_reply(self) -> Result:
+        """Return a result FAULT that names the exception and its line, for the callers of a development cluster."""
+        return refusal(Kind.FAULT, f"it raised {describe_with_line(self.cause)}")
 
 
 class Running(NamedTuple):

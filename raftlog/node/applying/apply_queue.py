@@ -17,7 +17,7 @@ import msgspec
 from raftlog.core.deployment import Code
 from raftlog.core.digests import UNKNOWN_ORIGIN, Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.ids import GroupId, Index, Micros, Term
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport, LocalFailure, OtherCode, ReplayDiffers, SlowCommand
@@ -33,8 +33,9 @@ from raftlog.node.applying.queries import Queries
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
+from raftlog.util.first_run import current_first_run, first_run, observer, show
 from raftlog.util.log_events import LogEvent
-from raftlog.util.text import describe_error, error_location
+from raftlog.util.tracebacks import describe_with_line, traceback_lines
 
 APPLY_SLICE: Micros = 4_000
 """How long applying may block the event loop at a time."""
@@ -53,7 +54,8 @@ class Applied(msgspec.Struct, frozen=True):
 
     entry: Entry
     results: Sequence[Result]
-    """The results for the callers of the entry's commands."""
+    replies: Sequence[Result]
+    """The results for the callers of the entry's commands, which may explain a fault. Replicas never compare these."""
     digest: int
     """The running digest after the entry."""
     may_have_diverged: bool
@@ -112,6 +114,7 @@ class ApplyQueue:
         skipped: Sequence[CommandId] = (),
         folder: Path | None = None,
         code: Code | None = None,
+        explains_faults: bool = False,
     ) -> None:
         """Without `code`, the identity of the class, entries of any code are applied."""
         self._clock = clock
@@ -154,7 +157,9 @@ class ApplyQueue:
         """The reason why restoring the awaited snapshot is delayed; empty if it is not."""
         self.recent_results: deque[tuple[Index, Sequence[Result]]] = deque(maxlen=RECENT_ENTRIES)
         """The results of the last applied entries, oldest first."""
-        self.reports = CommandReports(on_event)
+        self.led_term: Term = 0
+        """The last term in which this process has led. The entries of that term have their first run here."""
+        self.reports = CommandReports(on_event, explains_faults=explains_faults)
         self.applier = Applier(
             make,
             group=group,
@@ -167,6 +172,7 @@ class ApplyQueue:
             code=code,
             checks_code=code is not None,
         )
+        self.applier.explains_faults = explains_faults
         self._work_ended = asyncio.Event()
         self.queries = Queries(self.applier, runner, clock, self._report_late_end, self._on_query_abandoned)
         self.events: EventStream | None = None
@@ -270,6 +276,8 @@ class ApplyQueue:
         if self.restore_error:
             return f"the state cannot be restored: {self.restore_error}"
         if self.running and self.overruns(self._clock.monotonic()) and (running := self.applier.running_text):
+            if observer.stopped_at:
+                return f"{running} waits in the debugger, at the breakpoint in {observer.stopped_at}"
             text = f"{running} is still running, and everything waits for it"
             if self._slice is not None and self._slice.discarded:
                 return f"{text}; it has ignored an interruption: if it never ends, restart this node"
@@ -442,7 +450,7 @@ class ApplyQueue:
         if self.reports.faults:
             self.reports.forget_faults(self.applier.applied.index)
         for applied in ended_slice.applied_entries:
-            self.recent_results.append((applied.entry.index, applied.results))
+            self.recent_results.append((applied.entry.index, applied.replies))
             if self.events is not None:
                 self.events.add_events(applied.entry.index, applied.emitted, applied.emitted_size)
         if ended_slice.applied_entries:
@@ -485,20 +493,22 @@ class ApplyQueue:
         applier = self.applier
         try:
             while self._current_entry is not None or self._entries:
-                if self._current_entry is None:
-                    if self._failpoints.armed:
-                        self._check_failpoint(self._entries[-1])
-                    self._current_entry = self._entries.pop()
-                    applier.begin(self._current_entry, commands_of(self._current_entry))
-                results = applier.advance(deadline)
+                entry = self._current_entry or self._entries[-1]
+                with first_run(entry.term == self.led_term and entry.index > self.max_applied):
+                    if self._current_entry is None:
+                        if self._failpoints.armed:
+                            self._check_failpoint(entry)
+                        self._current_entry = self._entries.pop()
+                        applier.begin(entry, commands_of(entry))
+                    results = applier.advance(deadline)
                 if results is None or slice.discarded:
                     return
-                entry, self._current_entry = self._current_entry, None
-                caller_results = self.reports.results_for_callers(entry.index, results)
+                self._current_entry = None
                 slice.applied_entries.append(
                     Applied(
                         entry,
-                        caller_results,
+                        results,
+                        self.reports.results_for_callers(entry.index, results),
                         applier.digest,
                         applier.may_have_diverged,
                         applier.emitted,
@@ -574,14 +584,15 @@ class ApplyQueue:
 class CommandReports:
     """The `Applier`'s callbacks for commands that were slow, raised an exception, or emitted too many events."""
 
-    def __init__(self, on_event: OnEvent) -> None:
+    def __init__(self, on_event: OnEvent, *, explains_faults: bool = False) -> None:
         self._on_event = on_event
+        self._explains_faults = explains_faults
         self.session_cleanup_warning = ""
         """A warning that the state machine failed to clean up after a session; empty if that never happened."""
         self.faults: dict[tuple[Index, int], str] = {}
         """The exceptions of the commands in the current time slice, by index and ordinal."""
-        self._oversized: list[tuple[Index, int, EmittedTooMuch]] = []
-        """The commands that emitted too many events since the last call of `results_for_callers`."""
+        self._explained: list[tuple[Index, int, Result]] = []
+        """The replies that explain a fault, with index and ordinal, since the last call of `results_for_callers`."""
 
     def report_slow(self, slow: SlowCommand) -> None:
         subject = (
@@ -595,7 +606,10 @@ class CommandReports:
         )
 
     def report_fault(self, fault: FaultReport) -> None:
-        cause = f"{describe_error(fault.cause)} ({error_location(fault.cause)})"
+        if current_first_run() is not None:
+            heading = f"{fault.method} failed{f' in {fault.timer}' if fault.timer else ''}:"
+            show("\n".join([heading, *traceback_lines(fault.cause), ""]))
+        cause = describe_with_line(fault.cause)
         description = f"{fault.method} raised {cause}"
         if fault.ordinal is not None:
             self.faults[fault.index, fault.ordinal] = cause
@@ -614,21 +628,27 @@ class CommandReports:
             return
         responder = "this node returns" if fault.ordinal is None else "every replica returns"
         self._on_event(f"{description}; {responder} machine_fault", {**fields, **ERROR})
-        if isinstance(fault.cause, EmittedTooMuch) and fault.ordinal is not None:
-            self._oversized.append((fault.index, fault.ordinal, fault.cause))
+        if fault.ordinal is None:
+            return
+        if isinstance(error := fault.cause, EmittedTooMuch):
+            reason = (
+                f"it emitted {error.size:,} bytes of events, and {error}; what it had changed before stands"
+            )
+            self._explained.append((fault.index, fault.ordinal, refusal(Kind.FAULT, reason)))
+        elif self._explains_faults:
+            self._explained.append((fault.index, fault.ordinal, fault.as_reply()))
 
     def forget_faults(self, applied: Index) -> None:
         """Drop the exceptions of the entries up to the index `applied`."""
         self.faults = {place: cause for place, cause in self.faults.items() if place[0] > applied}
 
     def results_for_callers(self, index: Index, results: Sequence[Result]) -> Sequence[Result]:
-        """Return an entry's results, with an explanatory error for each command that emitted too many events."""
-        oversized, self._oversized = self._oversized, []
-        if not oversized:
+        """Return an entry's results, with the explanations of faults that callers may get."""
+        if not self._explained:
             return results
-        reported = list(results)
-        for entry_index, ordinal, error in oversized:
+        explained, self._explained = self._explained, []
+        replies = list(results)
+        for entry_index, ordinal, reply in explained:
             if entry_index == index:
-                reason = f"it emitted {error.size:,} bytes of events, and {error}; what it had changed before stands"
-                reported[ordinal] = refusal(Kind.FAULT, reason)
-        return reported
+                replies[ordinal] = reply
+        return replies

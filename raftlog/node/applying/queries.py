@@ -19,6 +19,7 @@ from raftlog.machine.state_machine import MACHINE, AnswerBeside, AnswerLater
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Runner
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.first_run import first_run, observer
 from raftlog.util.resource_errors import describe_shortage
 
 QUERY_TIMEOUT: Final[Micros] = 30_000_000
@@ -74,6 +75,7 @@ class _Query:
         "done",
         "interrupted_at",
         "is_cancelled",
+        "is_debugged",
     )
 
     def __init__(
@@ -84,7 +86,7 @@ class _Query:
         self.ask_again = ask_again
         self.begun_at = begun_at
         self.interrupted_at: Micros | None = None
-        self.is_cancelled = False
+        self.is_cancelled = self.is_debugged = False
         self.answers: list[Result | AnswerBeside | AnswerLater] = []
         self.done: Callable[[list[Answer]], None] | None = None
         """The callback for the answers; None while the caller still waits for `ask` to return."""
@@ -183,7 +185,8 @@ class Queries:
 
     def _answer(self, query: _Query) -> None:
         try:
-            self._applier.with_queries(partial(self._answer_slice, query))
+            with first_run():
+                self._applier.with_queries(partial(self._answer_slice, query))
         except (AnswerBeside, AnswerLater) as deferral:
             query.answers.append(deferral)
         except CallInterrupted:
@@ -216,7 +219,10 @@ class Queries:
         if not query.answers:  # interrupted before the state machine's method began, or just after it
             query.answers.append(FAULT)
         if query.is_cancelled:
-            query.answers = [_CANCELLED if answer == FAULT else answer for answer in query.answers]
+            query.answers = [
+                _CANCELLED if isinstance(answer, Result) and answer.kind is Kind.FAULT else answer
+                for answer in query.answers
+            ]
         assert query.done is not None, "a query that ends late must have a callback"
         query.done(self._answers_of(query))
         self._on_end()
@@ -224,6 +230,9 @@ class Queries:
     def end_overdue(self, now: Micros) -> None:
         """Interrupt a query that has taken too long, or abandon a query that has ignored its interruption."""
         if (query := self.running) is None:
+            return
+        query.is_debugged |= bool(observer.stopped_at)
+        if query.is_debugged and query.interrupted_at is None:
             return
         has_timed_out = now >= query.begun_at + QUERY_TIMEOUT
         if query.interrupted_at is None:

@@ -8,13 +8,15 @@ from raftlog.machine.result import Result
 from raftlog.node.applying.apply_queue import OVERRUN_TIMEOUT, ApplyQueue
 from raftlog.node.calls.read_queue import ReadQueue
 from raftlog.node.membership.leadership_transfer import TransferTracker
+from raftlog.util.first_run import observer
 
 
 class BlockedMachineHandler:
     """Rejects reads while the state machine is blocked, and transfers leadership to a voter that is further ahead.
 
     If the command is equally slow on all replicas, the leader stays, since no other node could respond sooner. The
-    leader also stays during a slow query, because the caller would just send the query to the next leader.
+    leader also stays during a slow query, because the caller would just send the query to the next leader, and
+    while a debugger is open.
     """
 
     def __init__(
@@ -42,7 +44,8 @@ class BlockedMachineHandler:
         if seems_stuck:
             self._apply_queue.queries.reject_waiting()
             self._reads.abandon(self._cannot_apply())
-        faster_voter = self._faster_voter() if self._apply_queue.queries.running is None else None
+        stays = self._apply_queue.queries.running is not None or observer.stopped_at
+        faster_voter = None if stays else self._faster_voter()
         if faster_voter is None:
             self._outpaced_since = None
         elif self._outpaced_since is None:

@@ -31,6 +31,7 @@ from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
+from raftlog.util.first_run import first_run, show
 
 _RETRY_SECONDS: Final = 2.0
 """The delay after a failure of this node's disk or of a helper process."""
@@ -124,6 +125,8 @@ class Standby:
         self._unusable: dict[Code, str] = {}
         """Why, for each code whose helper has failed for good."""
         self._failure = ""
+        self._dropped = ""
+        """A warning about what the last crossing has dropped from the state."""
 
     # -- for the deployer
 
@@ -478,7 +481,8 @@ class Standby:
             )
         self.stage = Stage.FAILED
         self._fail(
-            f"its code {code} cannot take over the state, so the old code stays in force: {reason}{remedy} ({_MANUAL})"
+            f"its code {code} cannot take over the state, so the old code stays in force: "
+            f"{reason.removesuffix(f' ({_MANUAL})')}{remedy} ({_MANUAL})"
         )
         return None
 
@@ -532,10 +536,10 @@ class Standby:
             place = await self._codes.keep_dropped(
                 self._applier.group, crossing.at.index, taken.old_attributes
             )
-            self._on_event(
-                f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}",
-                WARNING,
+            self._dropped = (
+                f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}"
             )
+            self._on_event(self._dropped, WARNING)
 
     async def _store(
         self,
@@ -583,6 +587,8 @@ class Standby:
         state, self._crossed_state = self._crossed_state, None
         if code is None or not self._applier.may_run(code):
             return False
+        with first_run(bool(self._dropped) and self._replica.raft.leads):
+            show(f"warning: {self._dropped}\n")
         self._on_own_turn(base, state if state is not None and state.at == base.meta.last else None)
         return True
 

@@ -1,7 +1,6 @@
 """`HandlerRunner`, which passes the events in the outbox to their handlers while this node leads."""
 
 import asyncio
-import traceback
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -23,7 +22,9 @@ from raftlog.server.leadership import leading
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.transport.backoff import Backoff
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.first_run import first_run, first_run_of_task, observer, show
 from raftlog.util.text import describe_error, printable
+from raftlog.util.tracebacks import traceback_lines
 
 FIRST_BACKOFF_SECONDS: Final = 0.25
 MAX_BACKOFF_SECONDS: Final = 30.0
@@ -32,7 +33,6 @@ _CANCEL_SECONDS: Final = 5.0
 _SKIP_CHECK_SECONDS: Final = 1.0
 """How often a running attempt checks whether an operator has skipped its event."""
 _MAX_ERROR_LENGTH: Final = 500
-_MAX_TRACEBACK_LINES: Final = 200
 
 
 class HandlerRunner:
@@ -132,9 +132,11 @@ class _Worker:
             failures += 1
             reason = _reason_of(error)
             if reason != logged:
-                logged, trace = reason, _traceback_of(error)
+                logged, trace = reason, traceback_lines(error)
                 text = f"the handler {name} has failed, and will be retried: {reason}"
                 self._log(text, group=self._group, key=due.key, level="warning", traceback=trace)
+                with first_run():
+                    show("\n".join([f"the handler {name} failed, and will be retried:", *trace, ""]))
             await self._record(outbox_command(Outbox.fail, name, position, reason))
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next()):
@@ -171,7 +173,8 @@ class _Worker:
 
         async def work() -> None:
             delivery = [Delivery(due.key, number, send)] if handler.takes_delivery else []
-            await handler.function(decode(event.body), *delivery)
+            with first_run_of_task():
+                await handler.function(decode(event.body), *delivery)
 
         calls.begin_attempt()
         try:
@@ -180,9 +183,11 @@ class _Worker:
             return error
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(handler.timeout):
+                async with asyncio.timeout(handler.timeout) as limit:
                     while not self._attempt.done() and self._waiting == event.position:
                         await asyncio.wait([self._attempt], timeout=_SKIP_CHECK_SECONDS)
+                        if observer.stopped_at:
+                            limit.reschedule(None)
         finally:
             is_over = True
             if not self._attempt.done():
@@ -211,15 +216,3 @@ def _reason_of(error: BaseException) -> str:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return printable(describe_error(error))[:_MAX_ERROR_LENGTH]
-
-
-def _traceback_of(error: BaseException) -> list[str]:
-    """Return the lines of a traceback, with the exception's causes and a group's members."""
-    try:
-        parts = traceback.format_exception(error)
-    except BaseException:  # noqa: BLE001 - formatting reads attributes, which run the user's code
-        parts = traceback.format_tb(error.__traceback__)
-    lines = "".join(parts).splitlines()
-    if len(lines) > _MAX_TRACEBACK_LINES:
-        lines[_MAX_TRACEBACK_LINES // 2 : -_MAX_TRACEBACK_LINES // 2] = ["..."]
-    return [printable(line[:_MAX_ERROR_LENGTH]) for line in lines]

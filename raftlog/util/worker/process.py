@@ -17,6 +17,7 @@ from typing import BinaryIO, Self, TypeVar, cast
 
 import msgspec
 
+from raftlog.util.first_run import redirect_breakpoints
 from raftlog.util.picklable_error import Portable
 from raftlog.util.process_limits import enlarge_main_stack
 from raftlog.util.worker.machine_import import refuse_if_importing
@@ -177,8 +178,8 @@ class Worker:
 class ParentProcess:
     """A worker's channel to the process that started it with `Worker`.
 
-    Creating it takes over standard input and output, so anything printed afterwards is discarded. One thread may
-    receive while another sends.
+    Creating it takes over standard input and output, so anything printed afterwards is discarded, and breakpoints
+    are skipped. One thread may receive while another sends.
 
     Example:
         parent = ParentProcess()
@@ -193,6 +194,7 @@ class ParentProcess:
         os.dup2(null_device, 0)
         os.dup2(null_device, 1)
         os.close(null_device)
+        redirect_breakpoints()
         enlarge_main_stack()  # workers replay commands on their main thread
 
     def receive(self, type: type[T]) -> T | None:

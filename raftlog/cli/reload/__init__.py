@@ -1,0 +1,8 @@
+"""`raftlog cluster --reload`, which deploys the user's files whenever one is saved.
+
+A reload is an ordinary rolling deployment, so it changes nothing that was acknowledged.
+
+- `reloader`: decides what to deploy, and goes back to the old code after a failure.
+- `project`: the user's folders: watching them, and finding a class that has moved.
+- `spares`: processes that have imported raftlog in advance, and become nodes. `spare` is their program.
+"""

@@ -1,0 +1,162 @@
+"""`Reloader`: deploys the user's files to a local cluster when they are saved, and goes back if that fails."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+
+from raftlog.admin.deployments import why_not_in_force
+from raftlog.admin.local_cluster import LocalCluster
+from raftlog.cli.node_output import NodeOutput
+from raftlog.cli.reload.project import Project
+from raftlog.cli.reload.spare import Load, LoadedCode
+from raftlog.cli.reload.spares import Spares
+from raftlog.cli.terminal import print_error, print_note
+from raftlog.client.cluster_file import DEFAULT_NODES, ClusterFailed, ClusterFile
+from raftlog.machine.applying.sources import BUNDLED
+from raftlog.machine.directory import ServedMachine
+from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
+from raftlog.util.waiting import WaitReporter
+
+_CLOCK_MARGIN_SECONDS = 0.05
+"""The timestamps of files come from a coarser clock."""
+_DEPLOY_SECONDS = 3600.0
+"""The limit for each step of a deployment, which may wait for a large state or for a debugger."""
+
+
+class Reloader:
+    """Gives a cluster's nodes their code, from before the cluster's start until its end.
+
+    Invariant: between two reloads, all nodes run with the same code, which is the last one that could take over.
+    """
+
+    def __init__(self, cluster: LocalCluster, output: NodeOutput) -> None:
+        self._cluster = cluster
+        self._output = output
+        self._spares = Spares(cluster.variables)
+        self._project = Project()
+        self._started_at = time.time() - _CLOCK_MARGIN_SECONDS
+        self._given = 0
+        """The number of state machines that the command line names."""
+        self._has_failed = False
+        self.is_reloading = False
+
+    @asynccontextmanager
+    async def launching(self) -> AsyncIterator[None]:
+        """Read the code, and start the cluster's nodes with that code during the block. Raises ClusterFailed."""
+        try:
+            stored = ClusterFile.read(self._cluster.directory)
+            size = self._cluster.requested_size or (len(stored.nodes) if stored else DEFAULT_NODES)
+            self._spares.fill(size, for_reload=False)
+            machines = self._cluster.machines or [(stored and stored.machine) or SHORT_NAMES["kv"]]
+            self._given = len(machines)
+            loaded = await self._spares.inspect(Load(LoadedCode(machines)))
+            if loaded.code is None:
+                raise ClusterFailed(loaded.error[-1])
+            self._spares.use_inspected(loaded.code)
+            self._project.follow(loaded.code.sources)
+            self._cluster.launch = self._spares.launch
+            yield
+        finally:
+            self._spares.close()
+
+    async def run(self, further_machines: Callable[[], Awaitable[Sequence[ServedMachine]]]) -> None:
+        """Reload after each save. `further_machines` returns the cluster's state machines after the first.
+
+        Raises:
+            ClusterFailed: the files cannot be watched.
+        """
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._project.watch(), name="watcher")
+            while True:
+                await self._project.saved.wait()
+                self._project.saved.clear()
+                self.is_reloading = True
+                await self._reload(self._with_added(await further_machines()))
+                self.is_reloading = False
+                self.prepare()
+
+    def prepare(self) -> None:
+        """Start the processes for the next reload. Call this once the nodes no longer need the processors."""
+        if not self.is_reloading:
+            self._spares.fill(len(self._cluster.members), for_reload=True)
+
+    def _with_added(self, further: Sequence[ServedMachine]) -> LoadedCode:
+        """Return the classes to import: those of the command line, and those of `raftlog machine add`."""
+        code = self._spares.code
+        flags = zip(map(MachineFlag.parse, code.machines), code.names, strict=True)
+        known = {flag.name or default_name(name): (flag, name) for flag, name in flags}
+        wanted = dict(list(known.items())[: self._given])
+        for each in further:
+            if each.spec.partition(".")[0] not in BUNDLED:
+                name = each.machine_name
+                wanted.setdefault(name, known.get(name) or (MachineFlag(name, each.spec), each.classes[0]))
+        return LoadedCode([str(flag) for flag, _ in wanted.values()], [name for _, name in wanted.values()])
+
+    async def _reload(self, wanted: LoadedCode) -> None:
+        began, old = time.monotonic(), self._spares.code
+        if (new := await self._inspect(wanted)) is None:
+            return
+        if new.codes == old.codes:
+            if self._has_failed:
+                print_note("the files have the running code again")
+            self._has_failed = False
+            return
+        changed = [source.file for source in new.sources if source not in old.sources]
+        print_note(
+            f"reloading {', '.join(map(self._project.short_name, changed)) or ', '.join(new.machines)}"
+        )
+        for before, now in zip(wanted.machines, new.machines, strict=True):
+            if before != now:
+                print_note(f"{before} is now {now}")
+        self._output.close_debugger()
+        self._spares.use_inspected(new)
+        is_old_in_force = not why_not_in_force(await self._cluster.statuses())
+        self._spares.flags = (
+            ["--check-seconds=0"] if is_old_in_force and not new.needs_comparison(old) else []
+        )
+        self._cluster.machines = new.machines
+        try:
+            await self._cluster.deploy(seconds=_DEPLOY_SECONDS)
+        except ClusterFailed as error:
+            self._report_failure([str(error)], "correct the class, or start again with --fresh")
+            await self._go_back(old)
+            return
+        self._has_failed = False
+        self._project.follow(new.sources)
+        self._output.flush()
+        print_note(f"reloaded in {time.monotonic() - began:.1f} s")
+
+    async def _inspect(self, wanted: LoadedCode) -> LoadedCode | None:
+        """Import the files. Return None if that has failed, or if a file was saved again meanwhile."""
+        request = Load(wanted, self._project.roots, self._started_at, shows_output=True)
+        waiting = WaitReporter(print_note)
+        async with asyncio.TaskGroup() as tasks:
+            importing = tasks.create_task(self._spares.inspect(request))
+            saved = tasks.create_task(self._project.saved.wait())
+            while not (
+                await asyncio.wait([importing, saved], timeout=1, return_when=asyncio.FIRST_COMPLETED)
+            )[0]:
+                waiting.report(f"the import of {', '.join(wanted.machines)} has not finished")
+            importing.cancel()
+            saved.cancel()
+        if self._project.saved.is_set():
+            return None
+        if (loaded := importing.result()).code is None:
+            self._report_failure(loaded.error, "save the correction")
+        return loaded.code
+
+    def _report_failure(self, cause: Sequence[str], remedy: str) -> None:
+        self._has_failed = True
+        self._output.flush()
+        print_error(*cause, f"not reloaded, and the old code stays in force: {remedy}")
+
+    async def _go_back(self, old: LoadedCode) -> None:
+        cluster, spares = self._cluster, self._spares
+        spares.go_back_to(old)
+        cluster.machines = old.machines
+        with suppress(ClusterFailed):  # the supervisor reports and restarts a node that exits
+            await cluster.restart_together(
+                [n for n in cluster.members if spares.running[cluster.log_of(n)] is not old]
+            )
+            await cluster.until_serving()
