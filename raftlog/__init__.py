@@ -31,68 +31,15 @@ The public API, by task:
 - Add a subcommand to the command line: `Invocation` (`raftlog docs cli`).
 """
 
+import sys
 from typing import TYPE_CHECKING
 
 from raftlog.util import startup as _startup  # noqa: F401 - must precede the other imports
 
 # isort: split
-from raftlog.machine.calls import (
-    AnswerGone,
-    BadCommand,
-    CallError,
-    CallFailed,
-    CallForbidden,
-    CallUnknown,
-    IdempotencyKeyReused,
-    InvalidArgument,
-    LeadershipLost,
-    MachineFault,
-    OutOfOrder,
-    SessionExpired,
-    SessionLost,
-    Skipped,
-    decode_result,
-    encode_call,
-)
-from raftlog.machine.division import NotDivisible, Owns
-from raftlog.machine.errors import MachineError
-from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
-from raftlog.machine.handler import Delivery, handler
-from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
-from raftlog.machine.method import Method, command, query
-from raftlog.machine.protocols import (
-    AttachedMatch,
-    BindsToSessions,
-    CheckpointAt,
-    ComparedInParts,
-    ExplainsCommands,
-    FollowsVersion,
-    HasAttachedGroups,
-    HasCheckpoints,
-    HasQuota,
-    KeepsFiles,
-    KeepsIds,
-    KeepsTimes,
-    LogClock,
-    QuotaUsage,
-    ReadsLogClock,
-    SharesFiles,
-    WithholdsEvents,
-)
-from raftlog.machine.result import Kind, Result
-from raftlog.machine.saving.marks import ByKey, Copied
-from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.shard_key import ANY_SHARD, NotShardable, has_shard_tag, shard_of_key
-from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
-from raftlog.machine.typed_machine import Machine
-from raftlog.machine.undo import Undo
 from raftlog.util import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
 from raftlog.util.aliases import keep_old_paths
-from raftlog.util.fsync import sync_file
 from raftlog.util.lazy_import import lazy_getattr
-from raftlog.util.picklable_error import Portable
-from raftlog.util.text import NotText, decode_text, printable, read_lines
 
 keep_old_paths()
 
@@ -121,6 +68,57 @@ if TYPE_CHECKING:
         disconnected,
     )
     from raftlog.machine.applying.faults import LocalFailure
+    from raftlog.machine.calls import (
+        AnswerGone,
+        BadCommand,
+        CallError,
+        CallFailed,
+        CallForbidden,
+        CallUnknown,
+        IdempotencyKeyReused,
+        InvalidArgument,
+        LeadershipLost,
+        MachineFault,
+        OutOfOrder,
+        SessionExpired,
+        SessionLost,
+        Skipped,
+        decode_result,
+        encode_call,
+    )
+    from raftlog.machine.division import NotDivisible, Owns
+    from raftlog.machine.errors import MachineError
+    from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
+    from raftlog.machine.handler import Delivery, handler
+    from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
+    from raftlog.machine.method import Method, command, query
+    from raftlog.machine.protocols import (
+        AttachedMatch,
+        BindsToSessions,
+        CheckpointAt,
+        ComparedInParts,
+        ExplainsCommands,
+        FollowsVersion,
+        HasAttachedGroups,
+        HasCheckpoints,
+        HasQuota,
+        KeepsFiles,
+        KeepsIds,
+        KeepsTimes,
+        LogClock,
+        QuotaUsage,
+        ReadsLogClock,
+        SharesFiles,
+        WithholdsEvents,
+    )
+    from raftlog.machine.result import Kind, Result
+    from raftlog.machine.saving.marks import ByKey, Copied
+    from raftlog.machine.saving.shared_file import SharedFile
+    from raftlog.machine.serialization import MachineRefused
+    from raftlog.machine.shard_key import ANY_SHARD, NotShardable, has_shard_tag, shard_of_key
+    from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
+    from raftlog.machine.typed_machine import Machine
+    from raftlog.machine.undo import Undo
     from raftlog.server.console.page import ConsolePage
     from raftlog.server.front_end import GroupInfo, MemberInfo, OwnNode
     from raftlog.server.http.front_end import FrontEndNode, FrontEndRoute
@@ -132,65 +130,82 @@ if TYPE_CHECKING:
     from raftlog.sqlite.scripts import SqlScript
     from raftlog.sqlite.user_functions import SqlFunction
     from raftlog.transport.tls import TlsFiles
+    from raftlog.util.fsync import sync_file
+    from raftlog.util.picklable_error import Portable
+    from raftlog.util.text import NotText, decode_text, printable, read_lines
     from raftlog.util.timestamps import parse_datetime
     from raftlog.util.units import format_duration, format_size, parse_duration, parse_size
     from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
-else:  # Only what a state machine class needs is imported eagerly; the rest takes several times as long.
-    __getattr__ = lazy_getattr(
-        __name__,
-        {
-            "Archive": "raftlog.archive",
-            "ArchiveError": "raftlog.archive",
-            "BlockingCalls": "raftlog.client",
-            "BlockingClient": "raftlog.client",
-            "ClientLimits": "raftlog.client",
-            "CheckFailed": "raftlog.checks.determinism",
-            "Client": "raftlog.client",
-            "IncompleteCheckWarning": "raftlog.checks.detectors.timeout",
-            "Compacted": "raftlog.client",
-            "HistoryChanged": "raftlog.client",
-            "ConsolePage": "raftlog.server.console.page",
-            "Database": "raftlog.sqlite.database",
-            "FrontEndNode": "raftlog.server.http.front_end",
-            "FrontEndRoute": "raftlog.server.http.front_end",
-            "GroupInfo": "raftlog.server.front_end",
-            "HttpRefused": "raftlog.server.http.routing",
-            "Invocation": "raftlog.cli.invocation",
-            "Level": "raftlog.client",
-            "LocalCluster": "raftlog.admin.local_cluster",
-            "LocalFailure": "raftlog.machine.applying.faults",
-            "MemberInfo": "raftlog.server.front_end",
-            "NeedsThread": "raftlog.sqlite.errors",
-            "NotReplicable": "raftlog.sqlite.errors",
-            "Ok": "raftlog.client",
-            "Outcome": "raftlog.client",
-            "OwnNode": "raftlog.server.front_end",
-            "ParentProcess": "raftlog.util.worker",
-            "Past": "raftlog.archive",
-            "RecordGroupStatus": "raftlog.admin.values",
-            "RetentionLimit": "raftlog.cli.parameters",
-            "Seconds": "raftlog.cli.parameters",
-            "SqlFunction": "raftlog.sqlite.user_functions",
-            "SqlMachine": "raftlog.sqlite.machine",
-            "SqlScript": "raftlog.sqlite.scripts",
-            "SqlStatement": "raftlog.sqlite.classifier",
-            "Subscription": "raftlog.client",
-            "SubscriptionRefused": "raftlog.client",
-            "TooManySubscribers": "raftlog.client",
-            "TooMuchTemporaryData": "raftlog.sqlite.errors",
-            "TlsFiles": "raftlog.transport.tls",
-            "Worker": "raftlog.util.worker",
-            "WorkerEnded": "raftlog.util.worker",
-            "check_machine": "raftlog.checks.determinism",
-            "check_upgrade": "raftlog.checks.upgrade",
-            "disconnected": "raftlog.client",
-            "format_duration": "raftlog.util.units",
-            "format_size": "raftlog.util.units",
-            "parse_duration": "raftlog.util.units",
-            "parse_datetime": "raftlog.util.timestamps",
-            "parse_size": "raftlog.util.units",
-        },
+else:  # A module is imported when one of its names is used: `raftlog --help` needs none, and a class only a few.
+    _NAMES = {
+        "raftlog.admin.local_cluster": "LocalCluster",
+        "raftlog.admin.values": "RecordGroupStatus",
+        "raftlog.archive": "Archive ArchiveError Past",
+        "raftlog.checks.detectors.timeout": "IncompleteCheckWarning",
+        "raftlog.checks.determinism": "CheckFailed check_machine",
+        "raftlog.checks.upgrade": "check_upgrade",
+        "raftlog.cli.invocation": "Invocation",
+        "raftlog.cli.parameters": "RetentionLimit Seconds",
+        "raftlog.client": """
+            BlockingCalls BlockingClient Client ClientLimits Compacted HistoryChanged Level Ok Outcome
+            Subscription SubscriptionRefused TooManySubscribers disconnected
+        """,
+        "raftlog.machine.applying.faults": "LocalFailure",
+        "raftlog.machine.calls": """
+            AnswerGone BadCommand CallError CallFailed CallForbidden CallUnknown IdempotencyKeyReused
+            InvalidArgument LeadershipLost MachineFault OutOfOrder SessionExpired SessionLost Skipped
+            decode_result encode_call
+        """,
+        "raftlog.machine.division": "NotDivisible Owns",
+        "raftlog.machine.errors": "MachineError",
+        "raftlog.machine.event": "EmittedTooMuch Event NOW Now Position parse_start",
+        "raftlog.machine.handler": "Delivery handler",
+        "raftlog.machine.leader_view": "LeaderView QueryCaller QueuedCommands",
+        "raftlog.machine.method": "Method command query",
+        "raftlog.machine.protocols": """
+            AttachedMatch BindsToSessions CheckpointAt ComparedInParts ExplainsCommands FollowsVersion
+            HasAttachedGroups HasCheckpoints HasQuota KeepsFiles KeepsIds KeepsTimes LogClock QuotaUsage
+            ReadsLogClock SharesFiles WithholdsEvents
+        """,
+        "raftlog.machine.result": "Kind Result",
+        "raftlog.machine.saving.marks": "ByKey Copied",
+        "raftlog.machine.saving.shared_file": "SharedFile",
+        "raftlog.machine.serialization": "MachineRefused",
+        "raftlog.machine.shard_key": "ANY_SHARD NotShardable has_shard_tag shard_of_key",
+        "raftlog.machine.state_machine": "AnswerBeside AnswerLater Context StateMachine",
+        "raftlog.machine.typed_machine": "Machine",
+        "raftlog.machine.undo": "Undo",
+        "raftlog.server.console.page": "ConsolePage",
+        "raftlog.server.front_end": "GroupInfo MemberInfo OwnNode",
+        "raftlog.server.http.front_end": "FrontEndNode FrontEndRoute",
+        "raftlog.server.http.routing": "HttpRefused",
+        "raftlog.sqlite.classifier": "SqlStatement",
+        "raftlog.sqlite.database": "Database",
+        "raftlog.sqlite.errors": "NeedsThread NotReplicable TooMuchTemporaryData",
+        "raftlog.sqlite.machine": "SqlMachine",
+        "raftlog.sqlite.scripts": "SqlScript",
+        "raftlog.sqlite.user_functions": "SqlFunction",
+        "raftlog.transport.tls": "TlsFiles",
+        "raftlog.util.fsync": "sync_file",
+        "raftlog.util.picklable_error": "Portable",
+        "raftlog.util.text": "NotText decode_text printable read_lines",
+        "raftlog.util.timestamps": "parse_datetime",
+        "raftlog.util.units": "format_duration format_size parse_duration parse_size",
+        "raftlog.util.worker": "ParentProcess Worker WorkerEnded",
+    }
+    _resolve = lazy_getattr(
+        __name__, {name: home for home, names in _NAMES.items() for name in names.split()}
     )
+
+    def __getattr__(name: str) -> object:
+        if name in (
+            "core",
+            "machine",
+        ):  # programs reach the modules of these packages through `import raftlog`
+            _resolve("Machine"), _resolve("encode_call"), _resolve("handler"), _resolve("Owns")
+            return sys.modules[f"{__name__}.{name}"]
+        globals()[name] = value = _resolve(name)
+        return value
 
 
 def __dir__() -> list[str]:

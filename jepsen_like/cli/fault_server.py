@@ -28,7 +28,8 @@ from raftlog.admin.status import settled_status
 from raftlog.cli.commands.cluster import until_serving
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.invocation import Invocation
-from raftlog.cli.machines import DEFAULT_MACHINE, find_machine, find_machines, read_directory
+from raftlog.cli.machine_choice import read_directory
+from raftlog.cli.machines import DEFAULT_MACHINE, find_machine, find_machines
 from raftlog.cli.output import typed_command
 from raftlog.cli.terminal import print_note, spinner
 from raftlog.client.cluster_file import FORMAT, ClusterFailed, ClusterFile, NodeEntry

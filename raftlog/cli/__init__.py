@@ -5,7 +5,8 @@
 - `invocation`: the flags that all commands share. `parameters`: click parameter types. `exit_codes`: exit codes and
   `CommandFailed`.
 - `output`, `terminal`: text, JSON, tables and progress bars.
-- `machines`: importing state machine classes and selecting one of a cluster's state machines.
+- `machines`, `machine_choice`: importing state machine classes, and selecting one of a cluster's state machines.
+- `node_output`, `reload`: what `raftlog cluster` shows of the user's code, and its `--reload`.
 - `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.
 - `local_nodes`, `stopped_node`: access to the nodes of `raftlog cluster` and to a stopped node's data directory.
 - `demo`: the failover demo. `failpoints`: fault injection for tests.

@@ -8,54 +8,72 @@ import sys
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftlog import __version__
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
-from raftlog.cli.invocation import DEFAULT_ADDRESS, NODES_VARIABLE, Invocation
-from raftlog.cli.output import print_json
+from raftlog.cli.plugins import _BUNDLED_PLUGINS, plugin_command, plugins
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
-from raftlog.cli.plugins import plugin_command, plugins
-from raftlog.machine.errors import MachineError
-from raftlog.util.process_limits import enlarge_main_stack
 from raftlog.util.text import printable
 
-_BUILTIN_COMMANDS = {
-    "init": "Form a cluster from waiting nodes.",
-    "serve": "Run one node.",
-    "cluster": "Run and supervise a cluster on this host.",
-    "kill": "Kill the leader, or another node, of a local cluster.",
-    "restart": "Restart the nodes of a local cluster one at a time.",
-    "demo": "Watch three nodes survive a leader crash under load.",
-    "status": "Show every node: role, term, indexes, lag.",
-    "may-stop": "Check whether a node may be stopped now.",
-    "member": "Show, add, remove and replace members of a running cluster.",
-    "machine": "List, add and remove the state machines of a cluster.",
-    "placement": "Show, pause and steer the moves of replicas between nodes.",
-    "call": "Call any method of a state machine, or list the methods.",
-    "transfer": "Transfer leadership to another node.",
-    "compare": "Check that all nodes have the same state.",
-    "accept": "Accept a replay that differs from what was acknowledged.",
-    "timers": "List pending timers, or resume them after a restore.",
-    "handlers": "Show the backlog of event handlers, or skip an event.",
-    "snapshot": "Make nodes take a snapshot now.",
-    "backup": "Back up a running cluster, or verify a backup.",
-    "archive": "Archive a cluster continuously, to disk or object storage.",
-    "restore": "Create new nodes from a backup or an archive.",
-    "at": "Query a state machine as it was at a past moment.",
-    "history": "List, search and replay the commands in an archive.",
-    "readdress": "Set new member addresses on a stopped node.",
-    "skip": "Make a stopped node skip a command that cannot be applied.",
-    "salvage": "Back up a survivor of a cluster that lost its quorum.",
-    "cert": "Create a certificate authority and TLS certificates.",
-    "token": "Generate a token for a client without a certificate.",
-    "log": "Dump or verify the log files of a stopped node.",
-    "docs": "Read and search the manual.",
-    "version": "Show the version.",
-}
+# `--help` and `--version` must not wait for asyncio and the client, so the functions below import what they need.
+if TYPE_CHECKING:
+    from raftlog.cli.invocation import Invocation
 
+_COMMANDS_BY_TASK = {
+    "Develop": {
+        "cluster": "Run a cluster on this host; --reload deploys on save.",
+        "call": "Call any method of a state machine, or list the methods.",
+        "status": "Show every node: role, term, indexes, lag.",
+        "kill": "Kill the leader, or another node, of a local cluster.",
+        "restart": "Restart the nodes of a local cluster one at a time.",
+        "fault": "Start and heal faults in a local cluster.",
+        "demo": "Watch three nodes survive a leader crash under load.",
+        "docs": "Read and search the manual.",
+    },
+    "Use the ready-made state machines": {
+        "kv": "Read and write the key-value store.",
+        "sql": "Run SQL statements, or open an SQL shell.",
+        "lock": "Run a command on one host at a time.",
+        "topics": "Produce, consume and manage Kafka-compatible topics.",
+    },
+    "Set up a cluster": {
+        "serve": "Run one node.",
+        "init": "Form a cluster from waiting nodes.",
+        "cert": "Create a certificate authority and TLS certificates.",
+        "token": "Generate a token for a client without a certificate.",
+    },
+    "Operate a cluster": {
+        "member": "Show, add, remove and replace members of a running cluster.",
+        "machine": "List, add and remove the state machines of a cluster.",
+        "placement": "Show, pause and steer the moves of replicas between nodes.",
+        "transfer": "Transfer leadership to another node.",
+        "may-stop": "Check whether a node may be stopped now.",
+        "timers": "List pending timers, or resume them after a restore.",
+        "handlers": "Show the backlog of event handlers, or skip an event.",
+        "snapshot": "Make nodes take a snapshot now.",
+        "compare": "Check that all nodes have the same state.",
+        "version": "Show the version.",
+    },
+    "Back up, and read the past": {
+        "backup": "Back up a running cluster, or verify a backup.",
+        "archive": "Archive a cluster continuously, to disk or object storage.",
+        "restore": "Create new nodes from a backup or an archive.",
+        "at": "Query a state machine as it was at a past moment.",
+        "history": "List, search and replay the commands in an archive.",
+    },
+    "Repair": {
+        "accept": "Accept a replay that differs from what was acknowledged.",
+        "skip": "Make a stopped node skip a command that cannot be applied.",
+        "readdress": "Set new member addresses on a stopped node.",
+        "salvage": "Back up a survivor of a cluster that lost its quorum.",
+        "log": "Dump or verify the log files of a stopped node.",
+    },
+}
+"""The sections of `--help`, the everyday ones first. With these summaries, `--help` imports no command."""
+_OWN_COMMANDS = [name for commands in _COMMANDS_BY_TASK.values() for name in commands]
 
 _WRITE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
 """Error numbers that are blamed on standard output if the `OSError` has no file name."""
@@ -84,11 +102,11 @@ class LazyCommandGroup(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, built-in commands first."""
-        return [*_BUILTIN_COMMANDS, *sorted(set(plugins()) - set(_BUILTIN_COMMANDS))]
+        return [*_OWN_COMMANDS, *sorted(set(plugins()) - set(_OWN_COMMANDS))]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the command with this name, or None if there is no such command."""
-        if cmd_name in _BUILTIN_COMMANDS:
+        if cmd_name in _OWN_COMMANDS and cmd_name not in _BUNDLED_PLUGINS:
             module = importlib.import_module(f"raftlog.cli.commands.{cmd_name.replace('-', '_')}")
             command = getattr(module, "command")  # noqa: B009 - of any module
             assert isinstance(command, click.Command), f"{cmd_name} is not a click command"
@@ -96,13 +114,14 @@ class LazyCommandGroup(click.Group):
         return plugin_command(cmd_name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the command list for `--help` without importing the built-in commands."""
-        with formatter.section("Commands"):
-            rows = list(_BUILTIN_COMMANDS.items())
-            for name in sorted(set(plugins()) - set(_BUILTIN_COMMANDS)):
-                command = self.get_command(ctx, name)
-                rows.append((name, command.get_short_help_str() if command is not None else ""))
-            formatter.write_dl(rows)
+        """Write the commands for `--help`, grouped by task."""
+        added = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)[len(_OWN_COMMANDS) :]}
+        summaries = {name: "" if each is None else each.get_short_help_str() for name, each in added.items()}
+        width = max(map(len, _OWN_COMMANDS))
+        for task, commands in {**_COMMANDS_BY_TASK, "From other packages": summaries}.items():
+            if commands:
+                with formatter.section(task):
+                    formatter.write_dl([(name.ljust(width), summary) for name, summary in commands.items()])
 
 
 @click.group(cls=LazyCommandGroup, context_settings={"help_option_names": ["-h", "--help"]})
@@ -111,12 +130,15 @@ class LazyCommandGroup(click.Group):
 @click.pass_context
 def app(ctx: click.Context, debug: bool) -> None:
     """Run and manage a replicated, durable log and the state machines that read it."""
+    from raftlog.cli.invocation import Invocation
+
     invocation = ctx.ensure_object(Invocation)
     invocation.debug = invocation.debug or debug
     if ctx.invoked_subcommand in ("backup", "restore", "salvage", "at", "history"):
         ctx.with_resource(invocation.clean_up_on_sigterm())
 
 
+_BARE_OPTIONS = ["--help"], ["-h"], ["--version"]
 _REPLAYING_COMMANDS = frozenset(("archive", "at", "backup", "history", "restore", "salvage"))
 """The commands that apply entries on the main thread. Others start users' programs, which would inherit the limit."""
 
@@ -127,21 +149,27 @@ def main(arguments: Sequence[str] | None = None) -> None:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
     words = list(sys.argv[1:] if arguments is None else arguments)
+    if words not in _BARE_OPTIONS:
+        from raftlog.machine.typed_machine import defer_ready_made_tables
+
+        defer_ready_made_tables()
     if _REPLAYING_COMMANDS.intersection(words[:1]):
+        from raftlog.util.process_limits import enlarge_main_stack
+
         enlarge_main_stack()
     sys.exit(run(words))
 
 
 def run(arguments: list[str]) -> int:
     """Run the `raftlog` command, print any error as one sentence, and return the exit code."""
-    invocation = Invocation()
+    invocation = None if arguments in _BARE_OPTIONS else _new_invocation()
     try:
         code: object = app.main(arguments, prog_name="raftlog", standalone_mode=False, obj=invocation)
         return code if isinstance(code, int) else Exit.OK
     except (click.Abort, KeyboardInterrupt):
         return Exit.INTERRUPTED
     except Exception as raised:  # noqa: BLE001 - every error ends as one sentence and an exit code
-        error = raised
+        error, invocation = raised, invocation or _new_invocation()
         if isinstance(raised, ExceptionGroup) and not raised.message and len(raised.exceptions) == 1:
             error = raised.exceptions[0]  # before 3.11.4, Python wraps an exception that `except*` raises
         # An error in the flags is raised before --json was evaluated.
@@ -151,6 +179,12 @@ def run(arguments: list[str]) -> int:
         return exit_code_of(error)
     finally:
         _drop_unwritten_output()
+
+
+def _new_invocation() -> "Invocation":
+    from raftlog.cli.invocation import Invocation
+
+    return Invocation()
 
 
 def _drop_unwritten_output() -> None:
@@ -164,7 +198,10 @@ def _drop_unwritten_output() -> None:
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def _print_error(error: Exception, invocation: Invocation) -> None:
+def _print_error(error: Exception, invocation: "Invocation") -> None:
+    from raftlog.cli.invocation import DEFAULT_ADDRESS, NODES_VARIABLE
+    from raftlog.cli.output import print_json
+
     if invocation.debug:
         traceback.print_exception(error)
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
@@ -188,6 +225,8 @@ def _print_error(error: Exception, invocation: Invocation) -> None:
 
 
 def _error_message(error: Exception) -> str:
+    from raftlog.machine.errors import MachineError
+
     text = " ".join(str(error).split())
     if isinstance(error, MachineError):
         return f"the state machine rejected the request: {text}"

@@ -21,13 +21,12 @@ import msgspec
 from click.core import ParameterSource
 
 from raftlog.cli.exit_codes import CommandFailed, Exit
-from raftlog.cli.machines import choose_machine, read_directory, runs_only
+from raftlog.cli.machine_choice import choose_machine, read_directory, runs_only
 from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
-from raftlog.client import BlockingClient
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
-from raftlog.client.engine import SESSION_TTL
 from raftlog.machine.naming import spec_of_class
+from raftlog.machine.sessions import DEFAULT_TTL
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
@@ -35,6 +34,7 @@ from raftlog.util.startup import default_sigterm_handler
 
 if TYPE_CHECKING:
     from raftlog.admin import Operator
+    from raftlog.client import BlockingClient
 
 
 NODES_VARIABLE = "RAFTLOG_NODES"
@@ -83,8 +83,8 @@ class Invocation:
 
     @contextmanager
     def connect(
-        self, machine: type[Machine], *, session_ttl: float = SESSION_TTL
-    ) -> Iterator[BlockingClient]:
+        self, machine: type[Machine], *, session_ttl: float = DEFAULT_TTL / 1_000
+    ) -> Iterator["BlockingClient"]:
         """Yield a blocking client for the state machine of this class, or for the one that `--machine` names.
 
         The client is closed when the block ends.
@@ -92,6 +92,8 @@ class Invocation:
         Raises:
             CommandFailed: no node responds, or the cluster does not have exactly one matching state machine.
         """
+        from raftlog.client import BlockingClient  # a node does not need it
+
         if self.past is not None:
             yield self.past(machine.name)
             return
@@ -114,7 +116,7 @@ class Invocation:
             else:
                 yield client
 
-    def machine_name(self, client: BlockingClient, machine: type[Machine]) -> str:
+    def machine_name(self, client: "BlockingClient", machine: type[Machine]) -> str:
         """Return the name of the state machine for which `connect(machine)` has yielded `client`."""
         if (name := choose_machine(client, self.machine, machine.name)) is not None:
             return name
@@ -170,6 +172,7 @@ class Invocation:
         from raftlog.admin.machines import attach_groups, list_machines
         from raftlog.admin.members import Members
         from raftlog.cli.terminal import print_note
+        from raftlog.client import BlockingClient
 
         with BlockingClient(self.addresses(), tls=self.tls(), deadline=self.timeout) as client:
             chosen = choose_machine(client, self.machine, home.name)

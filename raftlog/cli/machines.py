@@ -1,4 +1,4 @@
-"""State machines on the command line: importing the classes that `--machine` names, and selecting one in a cluster."""
+"""Imports the state machine classes that `--machine` flags name."""
 
 import os
 import sys
@@ -7,18 +7,12 @@ from typing import Any
 
 import click
 
-from raftlog.cli.exit_codes import CommandFailed
-from raftlog.client.blocking import BlockingCalls
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.split import public_name
-from raftlog.machine.calls import CallError, call_error
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
-from raftlog.machine.result import Kind
-from raftlog.machine.state_machine import GROUPS, StateMachine
+from raftlog.machine.state_machine import StateMachine
 from raftlog.server import BadMachine, load_machine
 from raftlog.server.machine_loader import load_further_machine, load_listed_machine, prefer_bundled_machines
-from raftlog.transport.client.consistency import Level
 from raftlog.util.worker.machine_import import import_bundled
 
 DEFAULT_MACHINE = SHORT_NAMES["kv"]
@@ -26,7 +20,6 @@ MACHINES_HELP = (
     f"A state machine, as module:Class or one of {', '.join(SHORT_NAMES)}, with an optional NAME= prefix. May be "
     "repeated: the first is permanent; the others are added unless the cluster has had them before."
 )
-_QUICK_READ_SECONDS = 0.25
 
 
 def layout_options(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -133,59 +126,3 @@ def listed_machine_loader(
         if listed_group.id == listed_group.first_group and not listed_group.is_first:
             load(listed_group)
     return load
-
-
-def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> MachineDirectory | None:
-    """Return the cluster's list of state machines, or None if the node's release supports only one.
-
-    Raises:
-        CallError: the list cannot be read.
-    """
-    result = client.options(machine=GROUPS, level=level).read(b"")
-    if result.kind is Kind.OK:
-        return MachineDirectory.decode(result.body)
-    if result.kind is Kind.BAD_COMMAND:
-        return None
-    raise call_error("the list of state machines", result)
-
-
-def runs_only(client: BlockingCalls, kind: str) -> bool:
-    """Return whether a quick local read shows that the cluster's only state machine ever is of class `kind`."""
-    try:
-        directory = read_directory(
-            client.options(deadline=min(client.deadline, _QUICK_READ_SECONDS)), Level.LOCAL
-        )
-    except CallError:
-        return False
-    return directory is not None and not directory.changes and directory.machines[0].classes[0] == kind
-
-
-def choose_machine(client: BlockingCalls, name: str, kind: str) -> str | None:
-    """Return the name of the state machine that matches `name` and the class `kind`, either of which may be empty.
-
-    Return None if no name was given and the cluster has only ever had one state machine.
-
-    Raises:
-        CommandFailed: no state machine matches, or several do.
-    """
-    reason = ""
-    for level in (Level.LOCAL, Level.LINEARIZABLE):  # a local read may miss a new state machine
-        directory = read_directory(client, level)
-        if not name and (directory is None or not directory.changes):
-            return None
-        try:
-            return _choose(directory, name, kind)
-        except NoSuchMachine as error:
-            reason = str(error)
-    raise CommandFailed(f"{reason}; nothing was done")
-
-
-def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
-    if directory is None:
-        raise NoSuchMachine("the cluster's release supports only one state machine: omit --machine")
-    if name:
-        served = directory.groups_named(name)[0]
-        if kind and kind not in served.classes:
-            raise NoSuchMachine(f"the state machine {served.name} runs {served.classes[0]}, not {kind}")
-        return name.strip().lower()
-    return directory.groups_of_class(kind)[0].machine_name

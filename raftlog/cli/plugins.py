@@ -1,12 +1,8 @@
 """Discovery and loading of plugins: the subcommands that other packages add to `raftlog`, such as `kv`."""
 
-from pkgutil import resolve_name
 from typing import Any
 
 import click
-
-from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.util.worker.machine_import import import_bundled
 
 ENTRY_POINT_GROUP = "raftlog.commands"
 """The entry-point group in which a package registers its click commands."""
@@ -33,6 +29,11 @@ def plugins() -> dict[str, str]:
 
 def plugin_command(name: str) -> click.Command | None:
     """Import the plugin command with this name and add the shared flags to it. Return None if none exists."""
+    from pkgutil import resolve_name
+
+    from raftlog.cli.invocation import Invocation, add_connection_flags
+    from raftlog.util.worker.machine_import import import_bundled
+
     if (plugin := _BUNDLED_PLUGINS.get(name) or plugins().get(name)) is None:
         return None
     try:

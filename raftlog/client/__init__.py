@@ -11,20 +11,51 @@
 - `address_picker`, `cluster_file`: which node to dial, and the addresses of a local cluster.
 """
 
-from raftlog.client.blocking import BlockingCalls, BlockingClient
-from raftlog.client.client import Client
-from raftlog.client.methods import Calls, Proxy
-from raftlog.client.options import ClientLimits
-from raftlog.client.outcome import Failed, Ok, Outcome, Unknown
-from raftlog.client.pipeline import Pipeline
-from raftlog.client.subscription import Batch, Subscription, disconnected
-from raftlog.client.subscription_errors import (
-    Compacted,
-    HistoryChanged,
-    SubscriptionRefused,
-    TooManySubscribers,
-)
-from raftlog.transport.client.consistency import Level
+from typing import TYPE_CHECKING
+
+from raftlog.util.lazy_import import lazy_getattr
+
+if TYPE_CHECKING:
+    from raftlog.client.blocking import BlockingCalls, BlockingClient
+    from raftlog.client.client import Client
+    from raftlog.client.methods import Calls, Proxy
+    from raftlog.client.options import ClientLimits, Limits
+    from raftlog.client.outcome import Failed, Ok, Outcome, Unknown
+    from raftlog.client.pipeline import Pipeline
+    from raftlog.client.subscription import Batch, Subscription, disconnected
+    from raftlog.client.subscription_errors import (
+        Compacted,
+        HistoryChanged,
+        SubscriptionRefused,
+        TooManySubscribers,
+    )
+    from raftlog.transport.client.consistency import Level
+else:  # nodes and `raftlog cluster` need only a few of the modules
+    __getattr__ = lazy_getattr(
+        __name__,
+        {
+            "Batch": "raftlog.client.subscription",
+            "BlockingCalls": "raftlog.client.blocking",
+            "BlockingClient": "raftlog.client.blocking",
+            "Calls": "raftlog.client.methods",
+            "Client": "raftlog.client.client",
+            "ClientLimits": "raftlog.client.options",
+            "Compacted": "raftlog.client.subscription_errors",
+            "Failed": "raftlog.client.outcome",
+            "HistoryChanged": "raftlog.client.subscription_errors",
+            "Level": "raftlog.transport.client.consistency",
+            "Limits": "raftlog.client.options",
+            "Ok": "raftlog.client.outcome",
+            "Outcome": "raftlog.client.outcome",
+            "Pipeline": "raftlog.client.pipeline",
+            "Proxy": "raftlog.client.methods",
+            "Subscription": "raftlog.client.subscription",
+            "SubscriptionRefused": "raftlog.client.subscription_errors",
+            "TooManySubscribers": "raftlog.client.subscription_errors",
+            "Unknown": "raftlog.client.outcome",
+            "disconnected": "raftlog.client.subscription",
+        },
+    )
 
 __all__ = [
     "Batch",
@@ -48,6 +79,3 @@ __all__ = [
     "Unknown",
     "disconnected",
 ]
-
-Limits = ClientLimits
-"""The name of `ClientLimits` in earlier releases."""

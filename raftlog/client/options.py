@@ -98,3 +98,7 @@ class EngineOptions:
     cluster_id: ClusterId = ANY_CLUSTER
     """The only cluster to accept. With 0, the engine binds to the first cluster that responds."""
     limits: ClientLimits = field(default_factory=ClientLimits)
+
+
+Limits = ClientLimits
+"""The name of `ClientLimits` in earlier releases."""

@@ -97,7 +97,8 @@ class Method(Generic[Direct, Wire, R_co]):
         """The signature as written, for `help` and editors."""
         self.__module__ = function.__module__
         self.__qualname__ = function.__qualname__
-        self._call: Call | None = None
+        self._owner: type[StateMachine] | None = None
+        """The first state machine class that has this method."""
 
     @overload
     def __get__(self, instance: None, owner: type) -> "Method[Direct, Wire, R_co]": ...
@@ -132,9 +133,9 @@ class Method(Generic[Direct, Wire, R_co]):
     @cached_property
     def call(self) -> "Call":
         """The encoding of this method's calls. It is available once the class is fully defined."""
-        if self._call is None:
+        if self._owner is None:
             raise MachineRefused(f"{self.function.__qualname__} does not belong to a subclass of Machine")
-        return self._call
+        return Call(self._owner, self)
 
     def without_conversion(self) -> "Method[Direct, Wire, R_co]":
         """Return the method to call with arguments that are already converted. The node still checks them."""

@@ -41,6 +41,7 @@ The text is replicated and hashed, so it must never change or include details th
 INVALID_ARGUMENT: Final = "invalid argument "
 """The prefix of the reason for which a call breaks a rule of pydantic. The path of the value follows."""
 
+_READY_MADE = "raftlog.", "statemachines."
 _OK = Kind.OK
 _RETURNED_NONE = Result(_OK, encode_result(None))
 _MIN_DEEP_BYTES = 256
@@ -74,6 +75,27 @@ class _DispatchTable:
             return call.forbidden_defaults.decode(body)
         except ValueError:
             return None
+
+
+class _Deferred:
+    """Stands in for a dispatch table of a ready-made class until its first use."""
+
+    is_enabled = False
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: "type[Machine]") -> object:
+        _build_tables(owner)
+        return getattr(owner, self._name)
+
+
+def defer_ready_made_tables() -> None:
+    """Let the ready-made classes that are imported from now on build the codec of a method when it is first used.
+
+    Building all codecs validates a class, but takes a third of the run time of `raftlog kv get`.
+    """
+    _Deferred.is_enabled = True
 
 
 class Machine(StateMachine):
@@ -154,19 +176,23 @@ class Machine(StateMachine):
         cls.name = cls.__dict__.get("name", cls.__name__)
         _yield_later_names(cls)
         methods = machine_methods(cls)
+        is_deferred = _Deferred.is_enabled and cls.__module__.startswith(_READY_MADE)
         for method in methods.values():
-            if method._call is None:
-                method._call = Call(cls, method)
+            method._owner = method._owner or cls
+            if not is_deferred:
+                _ = method.call  # validates the signature
         _check_method_names(cls, methods)
         inheritance.join_bases(cls, Machine)
-        calls = [method.call for method in methods.values()]
-        is_native = all(call.is_native and call.has_native_result for call in calls)
-        cls._state = choose_state(cls, Machine, _state_hints, has_native_calls=is_native)
-        if cls._state is not None and cls._state.with_sets:
-            calls = [_ordering_sets(call, cls._state.with_sets) for call in calls]
-        cls._commands = _DispatchTable([call for call in calls if not call.is_query])
-        cls._queries = _DispatchTable([call for call in calls if call.is_query])
-        cls.checked_from = _checked_from(cls)
+
+        def has_native_calls() -> bool:
+            return all(each.call.is_native and each.call.has_native_result for each in methods.values())
+
+        cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
+        if is_deferred:
+            for name in ("_commands", "_queries", "checked_from"):
+                setattr(cls, name, _Deferred(name))
+        else:
+            _build_tables(cls)
 
     @classmethod
     def __subclasshook__(cls, other: type) -> bool:
@@ -327,6 +353,15 @@ class Machine(StateMachine):
         self._attributes.restore(self, chunks)
 
 
+def _build_tables(cls: type[Machine]) -> None:
+    calls = [method.call for method in machine_methods(cls).values()]
+    if cls._state is not None and cls._state.with_sets:
+        calls = [_ordering_sets(call, cls._state.with_sets) for call in calls]
+    cls._commands = _DispatchTable([call for call in calls if not call.is_query])
+    cls._queries = _DispatchTable([call for call in calls if call.is_query])
+    cls.checked_from = _checked_from(cls)
+
+
 def machine_methods(machine: type[Machine]) -> Mapping[str, Method[..., ..., Any]]:
     """Return a class's commands and queries by name, in order of declaration and including inherited ones."""
     methods: dict[str, Method[..., ..., Any]] = {}
@@ -465,7 +500,7 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
             raise MachineRefused(
                 f"{cls.__name__}.{name} is bound under another name than its own, '{method.name}'"
             )
-        for wire_id in method.call.ids:
+        for wire_id in (method.name, *method.aliases):
             if wire_id in taken:
                 raise MachineRefused(
                     f"'{wire_id}' names both {cls.__name__}.{taken[wire_id]} and {cls.__name__}.{name}: "

@@ -143,6 +143,7 @@ def _validate_class(spec: str, candidate: object) -> type[StateMachine]:
             f"{', '.join(needed)}: give them defaults, or serve a subclass that passes them"
         )
     try:
+        _ = candidate.checked_from  # builds deferred tables now, and not in the first call
         check_restorable(candidate)
     except MachineRefused as error:
         raise BadMachine(f"state machine {spec!r} cannot be served: {error}") from error

@@ -856,6 +856,10 @@ FORMER_NAMES = {
     "raftlog.cli.history_format": "command_line=format_command json_of=encode_json",
     "raftlog.cli.invocation": "DEFAULT=DEFAULT_ADDRESS VARIABLE=NODES_VARIABLE targets=resolve_addresses",
     "raftlog.cli.local_nodes": "is_back=has_restarted",
+    "raftlog.cli.machines": """
+        choose_machine=raftlog.cli.machine_choice:choose_machine runs_only=raftlog.cli.machine_choice:runs_only
+        read_directory=raftlog.cli.machine_choice:read_directory
+    """,
     "raftlog.cli.parameters": "LARGEST=MAX_SIZE",
     "raftlog.cli.past_queries": "QUESTIONS=QUERIES_HELP ask=run_query",
     "raftlog.cli.plugins": "PLUGINS=ENTRY_POINT_GROUP",
@@ -865,7 +869,6 @@ FORMER_NAMES = {
     "raftlog.client.engine.pending_calls": "give_outcomes=deliver_results",
     "raftlog.client.engine.session": "Renewal=RenewalTimer",
     "raftlog.client.loop_thread": "HostedClient=ClientThread Hosting=ClientThreads",
-    "raftlog.client.options": "Limits=ClientLimits",
     "raftlog.client.subscription": "becomes_true=poll_until",
     "raftlog.core.digests": "Finding=WrongStateRecord KEPT_EVERY=ALIGNED_INTERVAL named_parts=format_parts",
     "raftlog.core.entry": "seal=create_entry",

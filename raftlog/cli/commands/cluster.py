@@ -23,7 +23,8 @@ from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.local_nodes import accept_code_option
-from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, layout_options, read_directory
+from raftlog.cli.machine_choice import read_directory
+from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, layout_options
 from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT

@@ -10,7 +10,7 @@ from rich.text import Text
 
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.cli.machines import choose_machine, read_directory
+from raftlog.cli.machine_choice import choose_machine, read_directory
 from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros

@@ -30,7 +30,7 @@ _SNAPSHOT_METHODS = ("capture", "write", "restore")
 
 
 def choose_state(
-    cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]], *, has_native_calls: bool = True
+    cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]], has_native_calls: Callable[[], bool]
 ) -> ClassState | None:
     """Set up the snapshots of a state machine class, and return its serializer.
 
@@ -40,7 +40,7 @@ def choose_state(
         cls: the class being defined. It is modified, and may receive new snapshot methods.
         root: `Machine`, which this module cannot import without a cycle.
         hints: returns the attribute types of a class.
-        has_native_calls: whether msgspec alone encodes all arguments and results, as 0.3.0 required.
+        has_native_calls: returns whether msgspec alone encodes all arguments and results, as 0.3.0 required.
 
     Raises:
         MachineRefused: a snapshot would lose part of the state.
@@ -62,7 +62,7 @@ def choose_state(
     names = inheritance.attributes_outside(cls, parts, root)
     own_hints = {name: hint for name, hint in hints(cls).items() if name in names} if names else {}
     if not hasattr(cls, "use_scratch_folder"):
-        return _compose(cls, ComposedState(cls.__name__, own_hints, parts, only_native=has_native_calls))
+        return _compose(cls, ComposedState(cls.__name__, own_hints, parts, only_native=has_native_calls()))
     if len(parts) > 1 or (own_hints and hasattr(cls, "write_shared")):
         raise MachineRefused(
             f"{cls.__name__} keeps its state in files, which cannot be saved together with anything else: serve "

@@ -5,15 +5,35 @@
 - `fork`: `Fork` is the alternative for code that cannot be imported.
 """
 
-from raftlog.util.worker.machine_import import (
-    Importable,
-    NotImportable,
-    describe_machine,
-    importing_machine,
-    load_machine_factory,
-    refuse_if_importing,
-)
-from raftlog.util.worker.process import ParentProcess, Worker, WorkerEnded
+from typing import TYPE_CHECKING
+
+from raftlog.util.lazy_import import lazy_getattr
+
+if TYPE_CHECKING:
+    from raftlog.util.worker.machine_import import (
+        Importable,
+        NotImportable,
+        describe_machine,
+        importing_machine,
+        load_machine_factory,
+        refuse_if_importing,
+    )
+    from raftlog.util.worker.process import ParentProcess, Worker, WorkerEnded
+else:  # clients need only `machine_import`
+    __getattr__ = lazy_getattr(
+        __name__,
+        {
+            "Importable": "raftlog.util.worker.machine_import",
+            "NotImportable": "raftlog.util.worker.machine_import",
+            "ParentProcess": "raftlog.util.worker.process",
+            "Worker": "raftlog.util.worker.process",
+            "WorkerEnded": "raftlog.util.worker.process",
+            "describe_machine": "raftlog.util.worker.machine_import",
+            "importing_machine": "raftlog.util.worker.machine_import",
+            "load_machine_factory": "raftlog.util.worker.machine_import",
+            "refuse_if_importing": "raftlog.util.worker.machine_import",
+        },
+    )
 
 __all__ = [
     "Importable",

@@ -1,0 +1,71 @@
+"""Selects the state machine that a command calls, from the cluster's list."""
+
+from typing import TYPE_CHECKING
+
+from raftlog.cli.exit_codes import CommandFailed
+from raftlog.machine.calls import CallError, call_error
+from raftlog.machine.directory import MachineDirectory, NoSuchMachine
+from raftlog.machine.result import Kind
+from raftlog.machine.state_machine import GROUPS
+from raftlog.transport.client.consistency import Level
+
+if TYPE_CHECKING:  # a node imports this module too, and needs no client
+    from raftlog.client.blocking import BlockingCalls
+
+_QUICK_READ_SECONDS = 0.25
+
+
+def read_directory(client: "BlockingCalls", level: Level = Level.LINEARIZABLE) -> MachineDirectory | None:
+    """Return the cluster's list of state machines, or None if the node's release supports only one.
+
+    Raises:
+        CallError: the list cannot be read.
+    """
+    result = client.options(machine=GROUPS, level=level).read(b"")
+    if result.kind is Kind.OK:
+        return MachineDirectory.decode(result.body)
+    if result.kind is Kind.BAD_COMMAND:
+        return None
+    raise call_error("the list of state machines", result)
+
+
+def runs_only(client: "BlockingCalls", kind: str) -> bool:
+    """Return whether a quick local read shows that the cluster's only state machine ever is of class `kind`."""
+    try:
+        directory = read_directory(
+            client.options(deadline=min(client.deadline, _QUICK_READ_SECONDS)), Level.LOCAL
+        )
+    except CallError:
+        return False
+    return directory is not None and not directory.changes and directory.machines[0].classes[0] == kind
+
+
+def choose_machine(client: "BlockingCalls", name: str, kind: str) -> str | None:
+    """Return the name of the state machine that matches `name` and the class `kind`, either of which may be empty.
+
+    Return None if no name was given and the cluster has only ever had one state machine.
+
+    Raises:
+        CommandFailed: no state machine matches, or several do.
+    """
+    reason = ""
+    for level in (Level.LOCAL, Level.LINEARIZABLE):  # a local read may miss a new state machine
+        directory = read_directory(client, level)
+        if not name and (directory is None or not directory.changes):
+            return None
+        try:
+            return _choose(directory, name, kind)
+        except NoSuchMachine as error:
+            reason = str(error)
+    raise CommandFailed(f"{reason}; nothing was done")
+
+
+def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
+    if directory is None:
+        raise NoSuchMachine("the cluster's release supports only one state machine: omit --machine")
+    if name:
+        served = directory.groups_named(name)[0]
+        if kind and kind not in served.classes:
+            raise NoSuchMachine(f"the state machine {served.name} runs {served.classes[0]}, not {kind}")
+        return name.strip().lower()
+    return directory.groups_of_class(kind)[0].machine_name
