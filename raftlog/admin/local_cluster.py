@@ -1,7 +1,6 @@
 """`LocalCluster`: runs a cluster on this host as child processes, which it can kill, restart, add and remove.
 
-Each node is a `NodeProcess`, which exits when its parent does. `raftlog cluster` and tests use
-this module.
+Each node is a `NodeProcess`, which exits when its parent does. `raftlog cluster` and tests use this module.
 """
 
 import asyncio
@@ -44,7 +43,7 @@ from raftlog.storage.local_disk import is_locked
 from raftlog.util.clock import SystemClock
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.first_run import OUTPUT_VARIABLE
-from raftlog.util.waiting import WaitReporter
+from raftlog.util.waiting import QUIET_SECONDS, WaitReporter
 from raftlog.util.worker import refuse_if_importing
 
 ACCEPT_FILE = "accept-code"
@@ -54,6 +53,7 @@ OUTPUT_FILE = "output.log"
 _NODE_FILE = re.compile(r"n[0-9]+(\.log)?")
 _READY_SECONDS = 2.0
 _POLL_SECONDS = 0.05
+_QUICK_POLL_SECONDS = 0.01
 _STATUS_SECONDS = 1.0
 _START_SECONDS = 60.0
 """How long a starting node may show no progress before the start counts as failed."""
@@ -330,6 +330,7 @@ class LocalCluster:
         exits.
         """
         pending, starts, waiting = list(nodes), _StartProgress(), WaitReporter(self._on_event)
+        began = time.monotonic()
         while True:
             asked_at = time.monotonic()
             statuses = await self._ask_statuses()
@@ -342,7 +343,8 @@ class LocalCluster:
                 return pending
             waiting.report("; ".join(describe_start(self.names[node], statuses[node]) for node in pending))
             # Poll less often when the nodes are slow to respond.
-            await asyncio.sleep(_POLL_SECONDS + min(time.monotonic() - asked_at, 1.0))
+            pause = _QUICK_POLL_SECONDS if asked_at < began + QUIET_SECONDS else _POLL_SECONDS
+            await asyncio.sleep(pause + min(time.monotonic() - asked_at, 1.0))
 
     # -- kill, restart, add and remove nodes
 
@@ -355,7 +357,7 @@ class LocalCluster:
     async def gone(self, node: int) -> int:
         """Wait until a node's process has exited. Return its exit code, which is negative for a signal."""
         while (code := self._processes[node].exit_code) is None:  # noqa: ASYNC110 - as in `_stop_all`
-            await asyncio.sleep(_POLL_SECONDS)
+            await asyncio.sleep(_QUICK_POLL_SECONDS)
         return code
 
     async def restart(self, node: int) -> None:
@@ -543,7 +545,7 @@ class LocalCluster:
             self._on_event(f"{self.names[node]} has lost its data, and rejoins the cluster")
             await self.restart_together([node])
 
-    async def _until_answering(self, nodes: Iterable[int]) -> None:
+    async def _until_answering(self, nodes: Sequence[int]) -> None:
         """Wait until the nodes have read their logs and respond, for as long as they make progress."""
 
         def answers(node: NodeProcess, status: StatusReply | None) -> bool:
@@ -554,8 +556,16 @@ class LocalCluster:
                 and (bool(status.groups) or not status.cluster_id)
             )
 
+        await self._until_listening(nodes)
         if late := await self._wait_for_nodes(nodes, answers):
             raise ClusterFailed(f"{self.names[late[0]]} does not respond; see {self.log_of(late[0])}")
+
+    async def _until_listening(self, nodes: Sequence[int]) -> None:
+        """Wait a few seconds for the nodes' ports. After a refused connection, gRPC would back off for longer."""
+        deadline = time.monotonic() + QUIET_SECONDS
+        for node in (self._processes[node] for node in nodes):
+            while node.pid and not node.is_listening() and time.monotonic() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(_QUICK_POLL_SECONDS)
 
     # -- processes
 

@@ -3,6 +3,7 @@
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -65,6 +66,13 @@ class NodeProcess:
         self._process = launch_with(arguments, self.log) if launch_with else launch(arguments, self.log, {})
         self.should_run = True
         self._started_at = time.monotonic()
+
+    def is_listening(self) -> bool:
+        """Return whether some process accepts connections at the node's address."""
+        host, _, port = self.entry.address.rpartition(":")
+        with suppress(OSError, ValueError), socket.create_connection((host, int(port)), timeout=0.1):
+            return True
+        return False
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process, unless it has exited."""

@@ -22,7 +22,7 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 __all__ = ["main"]
 
-_YOUNG_THRESHOLD = 20_000
+_YOUNG_THRESHOLD = 100_000
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

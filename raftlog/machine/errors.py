@@ -179,7 +179,7 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
                 f"{where} declares {error!r}, which is not a subclass of MachineError: derive it from that class"
             )
         try:
-            encodings[error] = _ErrorEncoding(error)
+            encodings[error] = _encoding_of(error)
         except NameError as unknown:
             raise MachineRefused(
                 f"{where}: error {error.__name__} has an annotation that cannot be resolved: {unknown}"
@@ -199,6 +199,14 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
         return (encodings.get(error) or _ErrorEncoding(error)).read(body)
 
     return read
+
+
+def _encoding_of(error: type[MachineError]) -> "_ErrorEncoding":
+    """Return the wire format of an error class. Many methods declare the same errors, so the class keeps its format."""
+    if (encoding := vars(error).get("_wire_format")) is None:
+        encoding = _ErrorEncoding(error)
+        setattr(error, "_wire_format", encoding)  # noqa: B010 - no attribute of the instances
+    return encoding
 
 
 def subclasses_of(errors: Sequence[type[MachineError]]) -> Iterator[type[MachineError]]:

@@ -379,6 +379,11 @@ def _methods_by_wire_id(machine: type[Machine]) -> Mapping[str, Method[..., ...,
     return {wire_id: method for method in machine_methods(machine).values() for wire_id in method.call.ids}
 
 
+def has_front_end(machine: type[StateMachine]) -> bool:
+    """Return whether a state machine class declares a `tcp_front_end`."""
+    return issubclass(machine, Machine) and bool(machine.tcp_front_end)
+
+
 def method_name_in(body: bytes) -> str:
     """Return the method name in an encoded call, or an empty string if `body` is not a typed call."""
     return _wire_id(body) or ""

@@ -5,6 +5,7 @@
 state machine require equal versions of new members.
 """
 
+import os
 import platform
 import re
 import zoneinfo
@@ -37,10 +38,15 @@ def source_digest() -> str:
     A server calls this at startup, because an upgrade may replace the files while the server runs.
     """
     digest = xxhash.xxh3_64()
-    files = sorted(file for file in _PACKAGE.rglob("*.py") if not is_stray(file.name))
-    for file in files:
-        digest.update(f"{file.relative_to(_PACKAGE).as_posix()}\n".encode())
-        digest.update(file.read_bytes())
+    files = []
+    for folder, inner, names in os.walk(_PACKAGE):  # `pathlib` would take a twentieth of a node's start
+        inner[:] = [name for name in inner if name != "__pycache__"]
+        parts = folder.split(os.sep)[len(_PACKAGE.parts) :]
+        files += [([*parts, name], folder) for name in names if name.endswith(".py") and not is_stray(name)]
+    for parts, folder in sorted(files):
+        digest.update(f"{'/'.join(parts)}\n".encode())
+        with open(os.path.join(folder, parts[-1]), "rb", buffering=0) as file:
+            digest.update(file.read())
     return digest.hexdigest()[:8] if files else ""
 
 

@@ -17,7 +17,6 @@ from raftlog.admin import Operator
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.local_cluster import CodeRejected, LocalCluster, ReplayDiffers
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members
-from raftlog.admin.splits import split_machine
 from raftlog.admin.status import cluster_warnings, settled_status
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
@@ -29,14 +28,11 @@ from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import print_error, print_note, spinner
-from raftlog.client.blocking import BlockingClient
 from raftlog.client.cluster_file import FILE, ClusterFailed
 from raftlog.core.split import public_name
 from raftlog.machine.calls import CallError
 from raftlog.machine.directory import ServedMachine
-from raftlog.machine.division import why_not_divisible
-from raftlog.server.declared_layouts import why_invalid_layouts
-from raftlog.server.front_end.port import has_front_end
+from raftlog.machine.typed_machine import has_front_end
 from raftlog.transport.client.consistency import Level
 
 _TOPICS = "Topics"
@@ -130,6 +126,10 @@ def command(
             flags += [flag, str(value)]
     split_first = None
     if shards or replicas:
+        from raftlog.admin.splits import split_machine
+        from raftlog.machine.division import why_not_divisible
+        from raftlog.server.declared_layouts import why_invalid_layouts
+
         if faults:
             raise click.UsageError(
                 "--faults cannot be combined with --shards or --replicas: use `raftlog machine`"
@@ -258,6 +258,8 @@ async def _list_machines(cluster: LocalCluster, level: Level = Level.LINEARIZABL
     """Return the cluster's state machines, oldest first. Raises ClusterFailed."""
 
     def read() -> Sequence[ServedMachine]:
+        from raftlog.client import BlockingClient
+
         with BlockingClient(cluster.addresses) as client:
             try:
                 directory = read_directory(client.options(deadline=_READ_SECONDS), level)

@@ -14,6 +14,7 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.calls import CallError
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.typed_machine import has_front_end as has_front_end
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit, Scope, identify_caller, names_in
 from raftlog.server.address import Address, why_not_bound
@@ -249,11 +250,6 @@ class FrontEndPort:
             checks += node is not None
             await asyncio.sleep(_CHECK_SECONDS)
         self._ready = True
-
-
-def has_front_end(machine: type[StateMachine]) -> bool:
-    """Return whether a state machine class declares a `tcp_front_end`."""
-    return issubclass(machine, Machine) and bool(machine.tcp_front_end)
 
 
 class ServedFrontEnd:
