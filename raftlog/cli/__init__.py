@@ -4,7 +4,7 @@
   subcommands from other packages.
 - `invocation`: the flags that all commands share. `parameters`: click parameter types. `exit_codes`: exit codes and
   `CommandFailed`.
-- `output`, `terminal`: text, JSON, tables and progress bars.
+- `output`, `terminal`, `waits`: text, JSON, tables, progress bars, and what a command is waiting for.
 - `machines`, `machine_choice`: importing state machine classes, and selecting one of a cluster's state machines.
 - `node_output`, `reload`: what `raftlog cluster` shows of the user's code, and its `--reload`.
 - `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.

@@ -24,6 +24,7 @@ from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.machine_choice import choose_machine, read_directory, runs_only
 from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
+from raftlog.cli.waits import reporting_delays, reporting_wait
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.sessions import DEFAULT_TTL
@@ -97,9 +98,12 @@ class Invocation:
         if self.past is not None:
             yield self.past(machine.name)
             return
-        with BlockingClient(
-            self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
-        ) as client:
+        with (
+            reporting_delays(),
+            BlockingClient(
+                self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
+            ) as client,
+        ):
             # Fast path: most clusters have one state machine, and one local read confirms its class.
             if not self.machine and runs_only(client, machine.name):
                 yield client
@@ -153,6 +157,11 @@ class Invocation:
         from raftlog.cli.terminal import spinner
 
         return spinner(text)
+
+    @staticmethod
+    def waiting(reason: str) -> AbstractContextManager[object]:
+        """Return a context manager that prints `reason` if its block takes long, and standard error is a terminal."""
+        return reporting_wait(reason)
 
     def member_names(self) -> dict[int, str]:
         """Return the names of the cluster's voters and learners, by node id."""
@@ -244,8 +253,11 @@ class Invocation:
                 show(*shown)
         raise failed
 
-    def run(self, work: Callable[["Operator", list[str]], Coroutine[Any, Any, T]]) -> T:
-        """Run `work` in a new event loop, passing it an `Operator` and the node addresses, and return its result."""
+    def run(self, work: Callable[["Operator", list[str]], Coroutine[Any, Any, T]], *, waiting: str = "") -> T:
+        """Run `work` in a new event loop, passing it an `Operator` and the node addresses, and return its result.
+
+        If `work` shows no progress of its own, `waiting` says what it is waiting for.
+        """
         from raftlog.admin import Operator
 
         addresses, tls = self.addresses(), self.tls()
@@ -254,7 +266,8 @@ class Invocation:
             async with Operator(tls) as operator:
                 return await work(operator, addresses)
 
-        return asyncio.run(connected())
+        with reporting_wait(waiting):
+            return asyncio.run(connected())
 
     def addresses(self) -> list[str]:
         """Return the node addresses that the flags or the environment specify.

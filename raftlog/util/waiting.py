@@ -3,6 +3,8 @@
 import time
 from collections.abc import Callable
 
+DELAYS_LOGGER = "raftlog.client.delays"
+"""The logger to which clients write, at the level DEBUG, why a node has rejected or delayed a call."""
 QUIET_SECONDS = 3.0
 """How long a wait may last without a word."""
 _MAX_INTERVAL_SECONDS = 15.0
@@ -21,4 +23,4 @@ class WaitReporter:
         if (now := time.monotonic()) >= self._due:
             self._interval = min(2 * self._interval, _MAX_INTERVAL_SECONDS)
             self._due = now + self._interval
-            self._write(f"still waiting: {reason}")
+            self._write(f"waiting: {reason}")

@@ -4,7 +4,7 @@ import errno
 import os
 import shutil
 import signal
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from typing import NoReturn
 
 import click
@@ -197,7 +197,9 @@ def lock(
         with (
             signal_handlers((signal.SIGTERM, signal.SIGHUP, signal.SIGINT), _raise_signalled),
             raftlog.connect(Locks, session_ttl=_SESSION_TTL) as client,
+            ExitStack() as waiting,
         ):
+            waiting.enter_context(raftlog.waiting(f"the lock {name} is not free yet"))
             try:
                 with (
                     held(
@@ -211,6 +213,7 @@ def lock(
                     ) as hold,
                     leftovers_notice(client, hold.token, ttl) as publish,
                 ):
+                    waiting.close()
                     outcome = run_command(
                         command, hold, grace=grace, linger=linger, close=close, on_leftovers=publish
                     )

@@ -32,7 +32,12 @@ def modules_after(statement: str) -> set[str]:
             "import raftlog.cli.app, statemachines.kv.cli",
             "rich raftlog.storage raftlog.node raftlog.admin raftlog.admin importlib.metadata",
         ),
-        ("import raftlog.cli.commands.serve, raftlog.server.http_listener", "rich aiohttp cryptography"),
+        (
+            "import raftlog.cli.commands.serve, raftlog.server.http_listener",
+            "rich aiohttp cryptography raftlog.client.client",
+        ),
+        ("import raftlog.cli.commands.cluster", "raftlog.node.replica raftlog.client.client watchfiles"),
+        ("from raftlog.cli import app; app.run(['--help'])", "asyncio msgspec raftlog.machine statemachines"),
     ],
 )
 def test_only_what_is_used_is_imported(statement: str, needless: str) -> None:
@@ -42,6 +47,30 @@ def test_only_what_is_used_is_imported(statement: str, needless: str) -> None:
 def test_every_public_name_is_there() -> None:
     assert [name for name in raftlog.__all__ if name not in dir(raftlog) or not hasattr(raftlog, name)] == []
     assert Exit.REMOVED == EXIT_CODE
+
+
+@pytest.mark.medium
+def test_the_packages_of_a_class_are_attributes_of_the_package() -> None:
+    modules_after("import raftlog; raftlog.machine.calls.encode_call, raftlog.core.ids.Index")
+
+
+@pytest.mark.medium
+def test_a_ready_made_class_with_deferred_tables_behaves_like_any_other() -> None:
+    modules_after(
+        "from raftlog.machine.typed_machine import defer_ready_made_tables\n"
+        "defer_ready_made_tables()\n"
+        "from raftlog import Context, command, decode_result, encode_call\n"
+        "from statemachines.kv import KeyValue\n"
+        "put = encode_call(KeyValue.put, 'key', b'value')\n"
+        "assert 'call' not in vars(KeyValue.get)\n"
+        "store = KeyValue()\n"
+        "assert store.check(put) is None and store.check(b'nonsense')\n"
+        "assert decode_result(KeyValue.get, store.query(encode_call(KeyValue.get, 'key'))) is None\n"
+        "class Own(KeyValue):\n"
+        "    @command\n"
+        "    def ping(self) -> None: ...\n"
+        "assert 'call' in vars(Own.ping) and 'ping' not in KeyValue._commands.calls\n"
+    )
 
 
 def test_the_package_and_the_changelog_have_the_version() -> None:

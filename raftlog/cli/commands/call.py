@@ -98,19 +98,20 @@ def command(
         reply = asyncio.run(list_methods(addresses, tls=tls, machine=machine, timeout=timeout))
     else:
         arguments, key = [os.fsencode(word) for word in words], idempotency_key or ""
-        reply = asyncio.run(
-            call_method(
-                addresses,
-                method,
-                arguments,
-                key=key,
-                level=level,
-                tls=tls,
-                machine=machine,
-                timeout=timeout,
-                all_shards=all_shards,
+        with invocation.waiting(f"the cluster has not responded to {method} yet"):
+            reply = asyncio.run(
+                call_method(
+                    addresses,
+                    method,
+                    arguments,
+                    key=key,
+                    level=level,
+                    tls=tls,
+                    machine=machine,
+                    timeout=timeout,
+                    all_shards=all_shards,
+                )
             )
-        )
     if reply.outcome != "ok":
         raise _failure(reply)
     if method is None:

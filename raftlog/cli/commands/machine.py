@@ -296,7 +296,8 @@ def remove(invocation: Invocation, name: str, yes: bool) -> None:
     warnings = invocation.run(
         lambda operator, addresses: wait_for_archives(
             Members(operator, addresses), name, timeout=invocation.timeout
-        )
+        ),
+        waiting=f"the leader or an archive has yet to confirm the last commands of {name}",
     )
     for warning in warnings:
         print_note(warning)
@@ -305,7 +306,8 @@ def remove(invocation: Invocation, name: str, yes: bool) -> None:
     group = invocation.run(
         lambda operator, addresses: remove_machine(
             Members(operator, addresses), name, timeout=invocation.timeout
-        )
+        ),
+        waiting="the leader has not confirmed the removal yet",
     )
     invocation.report(
         {"name": name, "group": group, **({"warnings": warnings} if warnings else {})}, f"{name} is removed"

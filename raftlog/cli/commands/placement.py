@@ -235,7 +235,8 @@ def _change(
             request = replace(request, source=view.member(route[0]).id, target=view.member(route[1]).id)
         return await placement.change_placement(members, request, timeout=invocation.timeout)
 
-    _report(invocation, invocation.run(send), *(["dry run: nothing was changed"] if change.dry_run else []))
+    status = invocation.run(send, waiting="the leader has not confirmed the change yet")
+    _report(invocation, status, *(["dry run: nothing was changed"] if change.dry_run else []))
 
 
 def _report(invocation: Invocation, status: PlacementStatus, *notes: str) -> None:

@@ -38,10 +38,11 @@ from raftlog.admin.status import (
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
 from raftlog.cli.parameters import TIMEOUT
-from raftlog.cli.terminal import output_console
+from raftlog.cli.terminal import output_console, print_note
 from raftlog.client.cluster_file import FILE, ClusterFile
 from raftlog.util.text import printable
 from raftlog.util.timestamps import time_text
+from raftlog.util.waiting import WaitReporter
 
 _REFRESH_SECONDS = 0.5
 _POLL_SECONDS = 0.1
@@ -153,8 +154,11 @@ def _last_errors(directory: Path | None, answers: NodeStatuses) -> Iterator[Text
 
 async def _until_healthy(operator: Operator, addresses: list[str], deadline: float) -> NodeStatuses:
     """Poll all nodes until the cluster is healthy, access is denied or `deadline` passes; return their statuses."""
+    waiting = WaitReporter(print_note)
     while True:
         answers = await cluster_statuses(operator, addresses)
+        if problem := cluster_problem(answers):
+            waiting.report(problem)
         denied = any(isinstance(answer, Forbidden) for answer in answers.values())
         is_announced = all(group.leader for group in known_record_groups(answers.values()))
         if (

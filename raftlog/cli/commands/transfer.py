@@ -33,7 +33,8 @@ def command(invocation: Invocation, node: str | None, machine: str | None) -> No
     To keep a node free of leaders: raftlog member update NODE --priority -1
     """
     invocation.run(
-        lambda operator, addresses: _transfer(invocation, Members(operator, addresses), node, machine)
+        lambda operator, addresses: _transfer(invocation, Members(operator, addresses), node, machine),
+        waiting="the leadership has not moved yet",
     )
 
 

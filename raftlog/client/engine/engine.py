@@ -6,6 +6,7 @@ sends it back to the queues, usually through the `RetryQueue`. `ExpiryTimer` fin
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -54,7 +55,9 @@ from raftlog.transport.client.frames import (
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.fork_safety import check_same_process, fork_count
+from raftlog.util.waiting import DELAYS_LOGGER
 
+_delays = logging.getLogger(DELAYS_LOGGER)
 _QUEUED = CallState.QUEUED
 _running_loop = asyncio._get_running_loop
 EXECUTED = (Kind.OK, Kind.ERROR)
@@ -494,6 +497,8 @@ class Engine:
             self._frames.cluster_id = response.cluster_id
         self._position = Position(response.applied + 1, response.begun)
         self._delay_reason = response.held_up_by
+        if response.held_up_by:
+            _delays.debug("%s", response.held_up_by)
         # Adopt the directory before the results, so that misrouted calls are routed correctly next time.
         if response.machines:
             self._update_directory(response.machines)
@@ -740,6 +745,7 @@ class Engine:
     def _retry(self, call: PendingCall, reason: Refusal) -> None:
         """Resend a call: immediately if the rejection names another leader, otherwise after a delay."""
         call.last_refusal = reason
+        _delays.debug("%s", reason.reason)
         if self._follow_refusal(reason):
             self._queues.queue_again([call])
         else:

@@ -38,14 +38,14 @@ def test_version_is_for_people_and_for_scripts(capsys: pytest.CaptureFixture[str
     assert json.loads(document)["raftlog"] == __version__
 
 
-def test_help_lists_every_command(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_every_command_by_task(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
-    listed = re.findall(r"^  (\w+) ", capsys.readouterr().out.partition("Commands:")[2], re.MULTILINE)
-    assert " ".join(listed) == (
-        "init serve cluster kill restart demo status member machine placement call transfer compare accept "
-        "timers handlers snapshot backup archive restore at history readdress skip salvage cert token log docs version "
-        "fault kv lock sql topics"
-    )
+    tasks = capsys.readouterr().out.partition("\nDevelop:")[2]
+    listed = re.findall(r"^  ([\w-]+) ", tasks, re.MULTILINE)
+    modules = {file.stem.replace("_", "-") for file in (ROOT / "raftlog/cli/commands").glob("[a-z]*.py")}
+    assert sorted(listed) == sorted({*modules, *_BUNDLED_PLUGINS})
+    assert listed[:3] == ["cluster", "call", "status"]
+    assert all(section.count("\n") <= 10 for section in tasks.strip().split("\n\n"))
 
 
 def test_our_own_entry_points_are_those_that_the_project_declares() -> None:
