@@ -16,7 +16,7 @@ from raftlog.client.cluster_file import NodeEntry
 
 _ERROR_PREFIX = "raftlog: "
 """The prefix of every error message of the `raftlog` command."""
-_LOG_EVENT = re.compile(r'^timestamp=|"timestamp": ')
+_LOG_EVENT = re.compile(r'\bevent(=|": )')
 _LOG_END_BYTES = 64 << 10
 """How much of the end of a node's log file is read to find out why the node exited."""
 _TLS_VARIABLES = ("RAFTLOG_TLS_", "RAFTLOG_TOKEN", "RAFTLOG_ACCESS")

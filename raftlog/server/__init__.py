@@ -11,7 +11,8 @@ Start reading at `server`, which wires the other modules together.
 - Request handling: `services` for clients, `admin_service` and `status` for operators, `archive_service` and
   `archive_registry` for archivers.
 - Work on the leader: `leadership`, and the `handlers` of events.
-- `raftlog serve`: `process` adds signal handling, and `logging_setup` writes the log to standard error.
+- `raftlog serve`: `process` adds signal handling, and `logging_setup` writes the log to standard error. `terminal`
+  connects prints and breakpoints to a developer.
 """
 
 from typing import TYPE_CHECKING

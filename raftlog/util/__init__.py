@@ -8,6 +8,7 @@
 - `process_limits`: the limits on memory and open files, and stacks that are large enough for SQLite's recursion.
 - `startup`: the check of the operating system, and SIGTERM for a container's first process.
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.
+- `first_run`, `tracebacks`, `waiting`: what people see of the user's code, of its exceptions, and of long waits.
 - `log_events`: the stable names of log events.
 - `failpoints`: fault injection for tests.
 - `lazy_import`, `aliases`, `alias_table`: lazy package attributes; old import paths and names.

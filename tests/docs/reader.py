@@ -44,6 +44,7 @@ class _Reader:
         self._populate = populate
         self._output = ""
         self._beside: list[subprocess.Popen] = []
+        self._reloading: subprocess.Popen | None = None
 
     def python(self, block: str) -> None:
         (self._folder / block.split()[1]).write_text(block)
@@ -54,6 +55,8 @@ class _Reader:
         file = self._folder / name.split()[1]
         assert file.read_text().count(old) == 1, old
         file.write_text(file.read_text().replace(old, new))
+        if self._reloading is not None:
+            assert next(line for line in self._reloading.stdout if "reloaded" in line).startswith("reloaded")
 
     def text(self, block: str) -> None:
         while self._beside:
@@ -66,6 +69,7 @@ class _Reader:
             process, comment = self._start(line), line.partition("  # ")[2]
             if "Ctrl-C" in comment:
                 assert any(each.startswith("The console") for each in process.stdout), line
+                self._reloading = process if "--reload" in line else self._reloading
                 self._populate()
             elif "meanwhile" in comment:
                 self._beside.append(process)

@@ -266,7 +266,11 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "--http-on-demand", is_flag=True, hidden=True, help="Load the HTTP server on the first request."
 )
 @click.option(
-    "--check-seconds", default=10.0, hidden=True, help="Time to compare a changed class; 0 skips that."
+    "--check-seconds",
+    type=Seconds(0, 600),
+    default=10.0,
+    hidden=True,
+    help="Time to compare a changed class; 0 skips that.",
 )
 @click.option(
     "--http-fd", type=click.IntRange(0), hidden=True, help="A socket that listens at --http already."

@@ -7,6 +7,7 @@ import pytest
 
 from raftlog import Client, LocalCluster
 from raftlog.cli.exit_codes import Exit
+from tests.support.developer import Developer
 from tests.support.processes import process
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -46,3 +47,15 @@ async def test_no_further_node_is_stopped_and_no_other_process(tmp_path, monkeyp
         assert "none was stopped" in (await run("restart")).error
         assert len(set(cluster.pids) & set(pids)) == 2
     assert (await run("kill")).code == Exit.UNREACHABLE
+
+
+@pytest.mark.slow
+@pytest.mark.real
+def test_a_restart_names_a_syntax_error(tmp_path) -> None:
+    (tmp_path / "app.py").write_text("from raftlog import Machine\nclass App(Machine): ...\n")
+    with Developer(tmp_path, "--machine", "app:App", "--nodes", "1") as developer:
+        developer.edit("app.py", "(Machine):", "(Machine)")
+        assert (
+            "SyntaxError: invalid syntax (app.py, line 2)"
+            in raftlog("restart", "--dir", tmp_path / "data").error
+        )

@@ -58,6 +58,26 @@ async def test_a_directory_starts_the_same_cluster_again(tmp_path: Path) -> None
             pass
 
 
+@pytest.mark.slow
+async def test_another_class_needs_a_fresh_start_which_spares_a_running_cluster(tmp_path: Path) -> None:
+    counter = "statemachines.counter:Counter"
+    async with LocalCluster(tmp_path, nodes=1) as cluster:
+        (before,) = await cluster.statuses()
+        with pytest.raises(ClusterFailed, match="nothing was deleted, because n1 runs"):
+            async with LocalCluster(tmp_path, fresh=True):
+                pass
+    (tmp_path / "notes.txt").write_text("mine")
+    with pytest.raises(ClusterFailed, match=r"applied by the state machine 'KeyValue'.* with --fresh"):
+        async with LocalCluster(tmp_path, machine=counter):
+            pass
+    assert ClusterFile.read(tmp_path).machine is None
+    async with LocalCluster(tmp_path, machine=counter, fresh=True) as cluster:
+        (after,) = await cluster.statuses()
+    assert after.client_address == before.client_address
+    assert after.cluster_id != before.cluster_id
+    assert (ClusterFile.read(tmp_path).machine, (tmp_path / "notes.txt").read_text()) == (counter, "mine")
+
+
 async def test_a_directory_with_other_files_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("")
     with pytest.raises(ClusterFailed, match=r"is not empty and holds no cluster\.json"):

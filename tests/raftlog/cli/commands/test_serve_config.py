@@ -53,6 +53,8 @@ drain = 2
 log-json = true
 parent-fd = 3
 http-on-demand = true
+http-fd = 4
+check-seconds = 3
 disk-factory = "module:factory"
 """
 
