@@ -26,8 +26,9 @@ LEVEL = 10
 - Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
   `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS`, `FAILS_OVER_FAST`, `SPLITS_SHARDS` and
   `ATTACHES_GROUPS`. SQL commits validate the order of rows.
-- Level 10: `DROPS_EXPIRED_DATA`, `KEEPS_EFFECTS`, `LOGS_CODE` and `MIGRATES_ATOMICALLY`. Topics call a batch a
-  duplicate only with proof, and erase deleted records. `Sql` drops the last change that its subscribers have confirmed.
+- Level 10: `DROPS_EXPIRED_DATA`, `KEEPS_EFFECTS`, `LOGS_CODE`, `MIGRATES_ATOMICALLY`, `LIMITS_CACHES` and
+  `CHECKS_UPDATES`. Topics call a batch a duplicate only with proof, and erase deleted records.
+  `Sql` drops the last change that its subscribers have confirmed.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -111,6 +112,10 @@ LOGS_CODE = 10
 """The first level at which the log names the code that runs its commands, and holds digests of the state."""
 MIGRATES_ATOMICALLY = 10
 """The first level at which a migration that fails leaves nothing changed."""
+LIMITS_CACHES = 10
+"""The first level at which a command finds the cached properties and methods of the state empty."""
+CHECKS_UPDATES = 10
+"""The first level at which `model_copy`, `replace` and `setattr` in a command convert or reject mistyped values."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -43,6 +43,7 @@ from raftlog.machine.serialization import (
 )
 from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
 from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.models import default_of, is_field_info
@@ -81,7 +82,7 @@ class Method(Generic[Direct, Wire, R_co]):
         shard_by: ShardBy | None = None,
         merge: Merge | None = None,
     ) -> None:
-        self.function = function
+        self.function: Callable[..., R_co] = with_limited_cache(function)
         self.name: str = function.__name__
         """The wire id."""
         self.aliases = aliases

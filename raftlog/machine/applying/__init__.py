@@ -4,6 +4,7 @@
 - `command_runner`: runs the commands of one entry in time slices.
 - `faults`: decides whether an exception becomes a result or stops the replica.
 - `isolation`: gives the user's code the same interpreter settings on every thread.
+- `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
 - `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.

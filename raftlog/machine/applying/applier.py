@@ -198,8 +198,8 @@ class Applier:
         """
         self.class_versions = ClassVersions(make, folder)
         self.checks = CommandChecks(self._machine_of, self.class_versions)
-        isolation = self._isolation = Isolation(self.class_versions.newest)
-        self.first_versions = versions or Versions(LEVEL, self.class_versions.version)
+        isolation = self._isolation = Isolation(self.class_versions.newest, lambda: self.versions.level)
+        self.first_versions = self.versions = versions or Versions(LEVEL, self.class_versions.version)
         """The versions in force before the first entry."""
         self.skipped = tuple(skipped)
         """The commands that operators have voted to skip."""
@@ -762,7 +762,9 @@ class Applier:
         self._running_query = body
         try:
             result = (
-                isolation.run_alone(target.query, body) if isolation.isolates_calls else target.query(body)
+                isolation.run_alone(target.query, body, is_query=True)
+                if isolation.isolates_calls
+                else target.query(body)
             )
             if result.kind is _BAD_COMMAND:  # a query is not replicated, so the reason can be detailed
                 unversioned = Command(0, 0, 0, machine, target.version, body)

@@ -13,11 +13,17 @@ from contextlib import contextmanager
 from contextvars import Context, copy_context
 from copy import deepcopy
 from decimal import getcontext, setcontext
+from functools import partial
 from typing import TypeVar
 
 import msgspec
 
+from raftlog.core.versions import CHECKS_UPDATES, LIMITS_CACHES
 from raftlog.machine.applying.fingerprint import global_values, mentions, thread_locals
+from raftlog.machine.applying.partial_updates import partial_updates_of
+from raftlog.machine.applying.state_classes import state_classes, with_bases
+from raftlog.machine.division import unwrapped_class
+from raftlog.machine.values.caches import StateCaches
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -89,14 +95,19 @@ class Isolation:
 
     Every call finds them as they were when the `Isolation` was created. Only a state machine whose source names one of
     them can change them for its next call. Its calls are isolated one by one, which takes 1 µs each; the calls of all
-    other state machines share an environment.
+    other state machines share an environment. Calls are also isolated if the state has caches (`StateCaches`), and
+    commands run under the checks of `PartialUpdates`.
 
     Python counts the frames below a call towards the recursion limit, and their number differs between a node, the
     process that makes its snapshots and a test. So the `run` methods raise the limit by that number: a command that
     recurses too far must fail at the same depth everywhere.
     """
 
-    def __init__(self, machine: type) -> None:
+    def __init__(self, machine: type, level: Callable[[], int]) -> None:
+        """Create the environment of a class. `level` returns the feature level that is in force."""
+        self._level = level
+        self._caches = StateCaches(with_bases(state_classes(unwrapped_class(machine)))) or None
+        self._updates = partial_updates_of(unwrapped_class(machine))
         self.decimal_settings = DecimalSettings.of(machine.__module__)
         self._decimal_context = self.decimal_settings.context()
         self._locals = [_ThreadLocalReset(local, machine) for local in thread_locals(machine)]
@@ -108,11 +119,15 @@ class Isolation:
         )
         self._shared = copy_context()
         self._shared.run(setcontext, self._decimal_context.copy())
-        self.isolates_calls = bool(self._locals) or mentions(machine, _CHANGES_SETTINGS)
+        self.isolates_calls = bool(self._locals or self._caches) or mentions(machine, _CHANGES_SETTINGS)
         """Whether each call must go through `run_alone`."""
 
     def run_commands(self, work: Callable[..., R], *args: object) -> R:
         """Run work that applies commands, with exactly the same room for recursion on every node."""
+        if self._caches is not None:
+            self._caches.clear()
+        if self._updates is not None and self._level() >= CHECKS_UPDATES:
+            return self._updates.run(partial(self._run, self._shared, self._command_depth, work, args))
         return self._run(self._shared, self._command_depth, work, args)
 
     def run_queries(self, work: Callable[..., R], *args: object) -> R:
@@ -123,8 +138,11 @@ class Isolation:
         """Run other work, such as a constructor or `capture`, but never concurrently with `run_commands`."""
         return self._run(self._shared, self._other_depth, work, args)
 
-    def run_alone(self, work: Callable[..., R], *args: object) -> R:
-        """Run work in a fresh copy of the environment, on any thread."""
+    def run_alone(self, work: Callable[..., R], *args: object, is_query: bool = False) -> R:
+        """Run work in a fresh copy of the environment, on any thread. Queries share what they have cached."""
+        if (caches := self._caches) is not None and self._level() >= LIMITS_CACHES:
+            call = partial(self._with_settings, work, *args)
+            return self._shared.copy().run(lambda: caches.run(call, is_query=is_query))
         return self._shared.copy().run(self._with_settings, work, *args)
 
     def iterate(self, pieces: Iterable[T]) -> Iterator[T]:

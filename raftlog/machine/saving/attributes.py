@@ -164,8 +164,8 @@ class ClassState:
                 return mismatch
         stale = [
             name
-            for name in vars(original)
-            if _is_cached(original, name) and vars(original)[name] != getattr(restored, name)
+            for name in list(vars(original))
+            if _is_cached(original, name) and getattr(original, name) != getattr(restored, name)
         ]
         if stale:
             return f"{self._owner}.{stale[0]} is a cached_property, and its state has changed since: make it a property"
@@ -493,10 +493,11 @@ def _lost_attribute(kind: type, originals: list[Any], copies: list[Any], place: 
     """
     if not field_names(kind) or not hasattr(originals[0], "__dict__"):
         return None
-    for original, copy, restored in zip(map(vars, originals), map(vars, copies), copies, strict=True):
+    for live, restored in zip(originals, copies, strict=True):
+        original, copy = vars(live), vars(restored)
         if len(original) != len(copy):
             for name in sorted(original.keys() - copy.keys()) if is_model(kind) else ():
-                if _is_cached(restored, name) and original[name] != getattr(restored, name):
+                if _is_cached(restored, name) and getattr(live, name) != getattr(restored, name):
                     return f"{place}.{name} is a cached_property, and its object has changed since: make it a property"
             lost = [name for name in original.keys() - copy.keys() if not hasattr(kind, name)]
             if lost:

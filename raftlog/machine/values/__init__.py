@@ -8,5 +8,7 @@
 - `output_schema`: the rules of pydantic that hold for a value that is already converted.
 - `validator_effects`: tells validators that convert from those that only check.
 - `object_fields`: the fields of objects, and the data that an object would lose.
+- `field_values`: converts a value that a command stores to the declared type of its field.
+- `caches`: cached properties and methods whose values last for one command.
 - `ordered_sets`: sets that every replica iterates in the same order.
 """

@@ -25,6 +25,7 @@ from msgspec import NODEFAULT, UNSET, Raw
 from msgspec import inspect as shapes
 from msgspec.msgpack import Decoder, encode
 
+from raftlog.machine.values.models import is_root_model
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     SET_TYPES,
@@ -79,6 +80,8 @@ class Use(NamedTuple):
     is_in_model: bool = False
     takes_any_default: bool = True
     """Whether a field may have its default although its annotation forbids that value."""
+    takes_fields: bool = False
+    """Whether a dict, or an object of another class, may supply the fields of an object."""
 
 
 ARGUMENTS: Final = Use()
@@ -473,6 +476,8 @@ class _Record(Codec):
             keys = self._keys if self.use.is_result else value
             return {key: fields[key].plain(value[key]) for key in keys if key in value and key in fields}
         if type(value) is not self._cls:
+            if self.use.takes_fields and not isinstance(value, self._cls):
+                return self._plain_fields(self._fields_in(value))
             self._check_other_class(value)
         if self._may_hide_attributes and not self.use.is_result and (loss := undeclared_attribute(value)):
             raise Mismatch(f"The object {loss}")
@@ -480,6 +485,35 @@ class _Record(Codec):
         for field in self._fields:
             if (item := getattr(value, field.name, UNSET)) is not UNSET or self._is_array:
                 data[field.key] = field.plain(item)
+        return list(data.values()) if self._is_array else data
+
+    def _fields_in(self, value: Any) -> dict[Any, Any]:
+        """Return the fields, by name, that a dict or an object of another class supplies."""
+        if isinstance(value, dict):
+            names: dict[Any, Any] = {field.key: field.name for field in self._fields}
+            return {names.get(key, key): item for key, item in value.items()}
+        if self._is_array and isinstance(value, list | tuple) and len(value) == len(self._fields):
+            return {field.name: item for field, item in zip(self._fields, value, strict=True)}
+        if not (own := field_names(type(value))):
+            raise self._mismatch(value)
+        given = getattr(
+            value, "model_fields_set", own
+        )  # the model of a patch has None for what it leaves out
+        return {
+            name: getattr(value, name) for name in own if name in given or getattr(value, name) is not None
+        }
+
+    def _plain_fields(self, given: Mapping[str, Any]) -> Any:
+        known = {field.name for field in self._fields}
+        # A dump also has the computed fields, which are properties.
+        if unknown := [key for key in given if key not in known and not hasattr(self._cls, str(key))]:
+            raise Mismatch(f"`{self.name}` has no field {unknown[0]!r}")
+        data = dict(self._head)
+        for field in self._fields:
+            if field.name in given or self._is_array:
+                data[field.key] = field.plain(
+                    given[field.name] if field.name in given else field.decode(None)
+                )
         return list(data.values()) if self._is_array else data
 
     def _check_other_class(self, value: object) -> None:
@@ -540,6 +574,10 @@ class _Model(_Record):
 
     def plain(self, value: Any) -> Any:
         if type(value) is not self._cls:
+            if self.use.takes_fields and not isinstance(value, self._cls):
+                return self._plain_fields(
+                    {"root": value} if is_root_model(self._cls) else self._fields_in(value)
+                )
             self._check_other_class(value)
         values = vars(value)  # an attribute of a deprecated field would warn
         data = {field.key: field.plain(values[field.name]) for field in self._fields if field.name in values}
@@ -559,6 +597,19 @@ class _Model(_Record):
         if self._extra is not None and (extra := getattr(value, "model_extra", None)):
             data[EXTRA_KEY] = self._extra.plain(extra)
         return data
+
+    def _plain_fields(self, given: Mapping[str, Any]) -> Any:
+        if self._cls.__pydantic_post_init__:  # decoding does not run that hook
+            raise Mismatch(
+                f"Expected `{self.name}`, whose private attributes or `model_post_init` need its constructor"
+            )
+        if self._extra is None:
+            return super()._plain_fields(given)
+        known = {field.name for field in self._fields}
+        data = super()._plain_fields({name: item for name, item in given.items() if name in known})
+        return data | {
+            EXTRA_KEY: self._extra.plain({name: item for name, item in given.items() if name not in known})
+        }
 
     def decode(self, data: Any) -> Any:
         parts = self._split(data)

@@ -70,12 +70,13 @@ class Board(Machine):
     def score(self, name: str, points: int) -> str:
         """Note it, and say who leads."""
         self.points[name] = points
-        return self.best()
+        return best(self)
 
-    @functools.cache  # noqa: B019 - that is the mistake
-    def best(self) -> str:
-        """Who leads."""
-        return max(sorted(self.points), key=self.points.__getitem__)
+
+@functools.cache
+def best(board: Board) -> str:
+    """Who leads."""
+    return max(sorted(board.points), key=board.points.__getitem__)
 
 
 class Draws(Machine):

@@ -1,0 +1,250 @@
+"""A partial update leaves values of the declared types, or fails in its line and leaves the object as it was."""
+
+import dataclasses
+import json
+import traceback
+from dataclasses import dataclass, replace
+from datetime import date
+from enum import Enum
+from typing import Annotated, Any, NamedTuple
+
+import attrs
+import msgspec
+import pytest
+from pydantic import BaseModel
+
+from raftlog import Machine, command, encode_call, query
+from raftlog.core.versions import CHECKS_UPDATES, LEVEL, Versions
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.snapshot_check import verify_snapshot
+from raftlog.machine.calls import decode_arguments, decode_result, result_json
+from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.result import Kind
+from tests.support.logs import Log, sessionless
+
+
+class Plan(Enum):
+    FREE = "free"
+    PAID = "paid"
+
+
+class Address(BaseModel):
+    city: str
+    street: str
+    floor: int = 0
+
+
+class User(BaseModel):
+    name: str = "ann"
+    address: Address = Address(city="Oslo", street="A")
+    earlier: list[Address] = []
+    born: date | None = None
+    plan: Plan = Plan.FREE
+
+
+class AddressPatch(BaseModel):
+    city: str | None = None
+    street: str | None = None
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    address: AddressPatch | None = None
+
+
+@dataclass(frozen=True)
+class Place:
+    city: str
+    street: str
+
+
+@dataclass
+class Row:
+    address: Place = Place("Oslo", "A")
+    born: date | None = None
+    age: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+@dataclass
+class Converting:
+    address: Place
+
+    def __post_init__(self) -> None:
+        if isinstance(self.address, str):
+            self.address = Place(*self.address.split())
+
+
+class Record(msgspec.Struct):
+    address: Place = Place("Oslo", "A")
+
+
+class Pair(NamedTuple):
+    address: Place = Place("Oslo", "A")
+
+
+@attrs.define
+class Item:
+    address: Place = Place("Oslo", "A")
+
+
+class Users(Machine):
+    user: User
+    row: Row
+    record: Record
+    pair: Pair = Pair()
+    item: Item
+    converting: Converting | None = None
+    address: Place = Place("Oslo", "A")
+
+    def __init__(self) -> None:
+        self.user, self.row, self.record, self.item = User(), Row(), Record(), Item()
+
+    @command
+    def update(self, way: str, changes: dict[str, Any]) -> None:
+        match way.split():
+            case ["model_copy"]:
+                self.user = self.user.model_copy(update=changes)
+            case ["model_construct"]:
+                self.user = User.model_construct(**changes)
+            case ["statement"]:
+                self.user.address = changes["address"]
+            case ["replace"]:
+                self.row = replace(self.row, **changes)
+            case ["dataclasses"]:
+                self.row = dataclasses.replace(self.row, **changes)
+            case ["structs"]:
+                self.record = msgspec.structs.replace(self.record, **changes)
+            case ["_replace"]:
+                self.pair = self.pair._replace(**changes)
+            case ["evolve"]:
+                self.item = attrs.evolve(self.item, **changes)
+            case ["setattr", target]:
+                for name, value in changes.items():
+                    setattr(getattr(self, target, self), name, value)
+
+    @command
+    def convert(self, text: str) -> str:
+        self.converting = replace(Converting("Oslo A"), address=text)
+        return self.converting.address.city
+
+    @command
+    def patch(self, patch: Patch) -> User:
+        self.user = self.user.model_copy(update=patch.model_dump(exclude_unset=True))
+        return self.user
+
+    @command
+    def patch_by_fields(self, patch: Patch) -> User:
+        for name in patch.model_fields_set:
+            setattr(self.user, name, getattr(patch, name))
+        return self.user
+
+    @query
+    def read(self) -> User:
+        return self.user
+
+
+WAYS = {
+    "model_copy": "user", "model_construct": "user", "statement": "user", "replace": "row", "dataclasses": "row",
+    "structs": "record", "_replace": "pair", "evolve": "item",
+    **{f"setattr {target}": target for target in ("user", "row", "record", "item", "self")},
+}  # fmt: skip
+BERGEN = {"city": "Bergen", "street": "B"}
+
+
+class Node:
+    def __init__(self, level=LEVEL):
+        self.log, self.faults = Log(), []
+        self.applier = Applier(Users, on_fault=self.faults.append, versions=Versions(level))
+        self.state = self.applier.machine
+
+    def apply(self, body):
+        [result] = self.applier.apply(self.log.entry(sessionless(body)))
+        return result
+
+    def snapshot(self):
+        """Return the state's bytes, after checking that a restore gives the same values and types."""
+        written = list(self.applier.write(self.applier.capture()))
+        verify_snapshot(self.applier.rebuild, lambda: written, self.state)
+        return b"".join(self.state.write(self.state.capture()))
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_dict_becomes_the_declared_class(way):
+    node = Node()
+    assert node.apply(encode_call(Users.update, way, {"address": BERGEN})).kind is Kind.OK
+    assert getattr(node.state, WAYS[way], node.state).address.city == "Bergen"
+    node.snapshot()
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_an_incomplete_dict_fails_in_its_line_and_changes_nothing(way):
+    node = Node()
+    before = node.snapshot()
+    assert node.apply(encode_call(Users.update, way, {"address": {"city": "Bergen"}})).kind is Kind.FAULT
+    [fault] = node.faults
+    assert ".address cannot hold this value" in str(fault.cause)
+    assert "missing required field `street`" in str(fault.cause)
+    assert "update" in [frame.name for frame in traceback.extract_tb(fault.cause.__traceback__)]
+    assert node.snapshot() == before
+
+
+def test_json_values_become_the_declared_types():
+    node = Node()
+    changes = {"born": "2000-01-31", "plan": "paid", "earlier": [BERGEN]}
+    node.apply(encode_call(Users.update, "model_copy", changes))
+    assert node.state.user == User(born=date(2000, 1, 31), plan=Plan.PAID, earlier=[Address(**BERGEN)])
+    node.snapshot()
+
+
+@pytest.mark.parametrize(
+    "way, changes, words",
+    [
+        ("model_copy", {"nmae": "bob"}, "User has no field 'nmae'"),
+        ("setattr row", {"nmae": "bob"}, "Row has no field 'nmae'"),
+        ("setattr self", {"nmae": "bob"}, "Users has no field 'nmae'"),
+        ("model_copy", {"name": 5}, "User.name cannot hold"),
+        ("model_copy", {"address": {**BERGEN, "flor": 1}}, "`Address` has no field 'flor'"),
+        ("model_copy", {"earlier": [BERGEN, {**BERGEN, "floor": "x"}]}, "User.earlier[1].floor cannot hold"),
+        ("replace", {"address": None}, "Row.address cannot hold"),
+        ("replace", {"age": -1}, "Expected `int` >= 0"),
+        ("setattr row", {"born": "yesterday"}, "Row.born cannot hold"),
+    ],
+)
+def test_a_value_that_no_snapshot_could_save_is_rejected(way, changes, words):
+    node = Node()
+    before = node.snapshot()
+    node.apply(encode_call(Users.update, way, changes))
+    assert words in str(node.faults[0].cause)
+    assert node.snapshot() == before
+
+
+def test_a_class_converts_its_own_values_first():
+    assert decode_result(Users.convert, Node().apply(encode_call(Users.convert, "Bergen B"))) == "Bergen"
+
+
+@pytest.mark.parametrize("method", [Users.patch, Users.patch_by_fields])
+@pytest.mark.parametrize("given", [{"name": "bob"}, {"name": None}, {"address": BERGEN}])
+def test_a_patch_changes_only_the_given_fields(method, given):
+    text = json.dumps({"patch": given}).encode()
+    bodies = [
+        encode_call(method, Patch(**given)),
+        encode_call(method, given),
+        method.call.encode(*read_arguments(method, text)),
+        method.call.encode(*decode_arguments(method, text)),
+    ]
+    for body in bodies:
+        node = Node()
+        node.apply(body)
+        user = json.loads(result_json(Users.read, node.applier.query(encode_call(Users.read))))
+        assert user["name"] == given.get("name", "ann")
+        assert user["address"]["city"] == given.get("address", {"city": "Oslo"})["city"]
+        node.snapshot()
+
+
+def test_commands_of_earlier_levels_and_other_code_are_not_checked():
+    node = Node(CHECKS_UPDATES - 1)
+    assert (
+        node.apply(encode_call(Users.update, "model_copy", {"address": {"city": "Bergen"}})).kind is Kind.OK
+    )
+    assert node.state.user.address == {"city": "Bergen"}
+    assert replace(Row(), address=BERGEN).address == BERGEN
