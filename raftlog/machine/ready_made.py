@@ -32,6 +32,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             changes_since diff_keys erase_history get_as_of keep_history key_history kv_trim_history list_as_of
             lower_default_quota roll_back_keys roll_back_page set_store_quota store_usage
         """,
+        (0, 5): "diff_key roll_back_key",
     },
     "statemachines.kv.http": {
         (0, 3): "DELETE:/kv DELETE:/kv/{key} GET:/kv GET:/kv-watch GET:/kv/{key} PUT:/kv/{key}",

@@ -684,6 +684,21 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         past = self.__past()
         return past.diff(prefix, past.resolve(since), past.resolve(until), after, limit)
 
+    @query(errors=_PAST_ERRORS, shard_by="key")
+    def diff_key(self, key: str, since: Moment) -> Difference | None:
+        """Return how one key has changed since a version or a time, or None if it has the same value."""
+        past = self.__past()
+        return past.difference(key, past.resolve(since), past.version)
+
+    @command(errors=(*_PAST_ERRORS, TooLarge, QuotaExceeded, Unsupported), shard_by="key")
+    def roll_back_key(self, context: Context, key: str, to: Moment) -> RolledBack:
+        """Roll back one key as `roll_back_keys` does, but no longer key that starts with the same text."""
+        _require_level(context, _ONE_KEY_ROLLBACK_LEVEL)
+        past = self.__past()
+        differences = list(filter(None, [past.difference(key, past.resolve(to), past.version)]))
+        self.__run(context, operations := _undoing(differences))
+        return RolledBack(*_counts(operations, differences), past.version)
+
     @command(errors=(*_PAST_ERRORS, TooManyChanges, QuotaExceeded, Unsupported), shard_by=tagged_prefix)
     def roll_back_keys(self, context: Context, prefix: str, to: Moment) -> RolledBack:
         """Give the keys with a prefix the values that they had at a version or a time, all or nothing.
@@ -1354,6 +1369,8 @@ _LEVEL = 7
 """The first feature level with transactions, leases and bulk deletion."""
 _HISTORY_LEVEL = 9
 """The first feature level with past versions and quotas."""
+_ONE_KEY_ROLLBACK_LEVEL = 10
+"""The first level with `roll_back_key`."""
 _KEPT_EXPIRY_LEVEL = 10
 """The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)

@@ -143,10 +143,19 @@ class PastReader:
             if len(differences) == limit or size > PAGE_BYTES or step >= self._max_keys:
                 return Diff(tuple(differences), after, since, until)
             after = key
-            if (found := self._difference(key, since, until)) is not None:
+            if (found := self.difference(key, since, until)) is not None:
                 differences.append(found)
                 size += len(key) + sum(len(side.value) for side in (found.old, found.new) if side is not None)
         return Diff(tuple(differences), None, since, until)
+
+    def difference(self, key: str, since: int, until: int) -> Difference | None:
+        """Return how a key differs between two versions, or None if its values are equal."""
+        (old, was_temporary), (new, is_temporary) = self._find(key, since), self._find(key, until)
+        if old != new and (_is_erased(old) or _is_erased(new)):
+            return Difference(key, _unless_erased(old), _unless_erased(new), "erased")
+        if (old and old.value) == (new and new.value):
+            return None
+        return Difference(key, old, new, "temporary" if was_temporary or is_temporary else None)
 
     def all_differences(self, prefix: str, since: int) -> list[Difference]:
         """Return the differences from a version to the present. Raises TooManyChanges."""
@@ -160,7 +169,7 @@ class PastReader:
                 keys.add(item.key)
             if len(keys) > MAX_KEYS:
                 raise TooManyChanges
-        return list(filter(None, (self._difference(key, since, self.version) for key in sorted(keys))))
+        return list(filter(None, (self.difference(key, since, self.version) for key in sorted(keys))))
 
     @property
     def _max_keys(self) -> int:
@@ -183,14 +192,6 @@ class PastReader:
         if change is None:
             return (stored := self.items.get(key)), stored is not None and self.is_temporary(key)
         return change.previous, change.was_temporary
-
-    def _difference(self, key: str, since: int, until: int) -> Difference | None:
-        (old, was_temporary), (new, is_temporary) = self._find(key, since), self._find(key, until)
-        if old != new and (_is_erased(old) or _is_erased(new)):
-            return Difference(key, _unless_erased(old), _unless_erased(new), "erased")
-        if (old and old.value) == (new and new.value):
-            return None
-        return Difference(key, old, new, "temporary" if was_temporary or is_temporary else None)
 
     def _keys(self, start: str, stop: str | None, *, reverse: bool) -> Iterator[str]:
         """Yield the keys in a range that exist, or have existed at a kept version."""

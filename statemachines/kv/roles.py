@@ -20,13 +20,14 @@ _ARGUMENTS: Mapping[object, tuple[str, str]] = {
             KeyValue.set_if_version,
             KeyValue.increment,
             KeyValue.erase_history,
+            KeyValue.roll_back_key,
         ),
         ("write", "key"),
     ),
     **dict.fromkeys(
         (KeyValue.delete_prefix, KeyValue.roll_back_keys, KeyValue.roll_back_page), ("write", "prefix")
     ),
-    **dict.fromkeys((KeyValue.key_history, KeyValue.get_as_of), ("read", "key")),
+    **dict.fromkeys((KeyValue.key_history, KeyValue.get_as_of, KeyValue.diff_key), ("read", "key")),
     **dict.fromkeys((KeyValue.list_as_of, KeyValue.changes_since, KeyValue.diff_keys), ("read", "prefix")),
 }
 """For each method on one key or prefix: the required role, and the name of the argument that holds the key."""

@@ -79,7 +79,8 @@ def diff(
 
 
 @click.command(cls=TextCommand)
-@click.option("--prefix", type=KEY, required=True, help="Roll back the keys that start with this text.")
+@click.argument("key", type=KEY, required=False)
+@click.option("--prefix", type=KEY, help="Roll back the keys that start with this text, in place of KEY.")
 @click.option("--to", type=MOMENT, required=True, help=f"The state to return to: {_MOMENT_HELP}")
 @click.option("--dry-run", is_flag=True, help="Only print what would change.")
 @click.option(
@@ -88,24 +89,36 @@ def diff(
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation if the prefix is empty.")
 @click.pass_obj
 def rollback(
-    raftlog: Invocation, prefix: str, to: int | datetime, dry_run: bool, in_steps: bool, yes: bool
+    raftlog: Invocation,
+    key: str | None,
+    prefix: str | None,
+    to: int | datetime,
+    dry_run: bool,
+    in_steps: bool,
+    yes: bool,
 ) -> None:
-    """Give keys their earlier values, and delete those that did not exist then; atomically in each shard.
+    """Give KEY, or the keys with a prefix, their earlier values, and delete those that did not exist then.
 
-    Keys with a TTL, lease or session are skipped. Exit code 1: with --in-steps, other clients changed some keys first.
+    A rollback is atomic in each shard. Keys with a TTL, lease or session are skipped. Exit code 1: with --in-steps,
+    other clients changed some keys first.
     """
+    if (key is None) == (prefix is None):
+        raise click.UsageError("give either KEY or --prefix")
     counts, before = Counter(written=0, deleted=0, skipped=0, conflicts=0), None
     with raftlog.connect(KeyValue) as client:
+        if key is not None:
+            if dry_run:
+                _print_dry_run(raftlog, counts, list(filter(None, [client.call(KeyValue.diff_key, key, to)])))
+                return
+            result = client.call(KeyValue.roll_back_key, key, to)
+            counts.update({name: getattr(result, name) for name in counts})
+            _print_rollback(raftlog, counts, result.before)
+            return
+        assert prefix is not None, "there is no key"
         shards = _read_diffs(client, prefix, to, None)
         differences = _merged(shards)
         if dry_run:
-            counts.update(map(_outcome, differences))
-            lines = [
-                f"would be {_outcome(each)}\t{as_line(each.key, None if each.old is None else each.old.value)}"
-                for each in differences
-            ]
-            document = {**counts, "dry_run": True, "differences": list(map(_difference_as_json, differences))}
-            raftlog.answer(document, "\n".join(lines) or "no key differs")
+            _print_dry_run(raftlog, counts, differences)
             return
         if not prefix and not yes:
             click.confirm(
@@ -127,16 +140,7 @@ def rollback(
                     f"{keys_text(done)} are rolled back; to finish, repeat with --to {again}", err=True
                 )
             raise
-    lines = [f"wrote {keys_text(counts['written'])}, and deleted {counts['deleted']:,}"]
-    if counts["skipped"]:
-        lines.append(f"skipped {keys_text(counts['skipped'])} as temporary or erased; --dry-run lists them")
-    if counts["conflicts"]:
-        lines.append(f"left {keys_text(counts['conflicts'])} that other clients changed meanwhile")
-    if before is not None:
-        lines.append(f"to undo this, roll back --to {before}")
-    raftlog.answer({**counts, "dry_run": False, "before": before}, "\n".join(lines))
-    if counts["conflicts"]:
-        raise click.exceptions.Exit(1)
+    _print_rollback(raftlog, counts, before)
 
 
 @click.command(cls=TextCommand)
@@ -174,6 +178,29 @@ def time_text(micros: int) -> str:
     """Format a log time exactly, so that `--to` with this text includes the change at that time."""
     time = datetime.fromtimestamp(0, UTC) + timedelta(microseconds=micros)
     return time.astimezone().isoformat(timespec="microseconds")
+
+
+def _print_dry_run(raftlog: Invocation, counts: Counter[str], differences: Sequence[Difference]) -> None:
+    counts.update(map(_outcome, differences))
+    lines = [
+        f"would be {_outcome(each)}\t{as_line(each.key, None if each.old is None else each.old.value)}"
+        for each in differences
+    ]
+    document = {**counts, "dry_run": True, "differences": list(map(_difference_as_json, differences))}
+    raftlog.answer(document, "\n".join(lines) or "no key differs")
+
+
+def _print_rollback(raftlog: Invocation, counts: Counter[str], before: int | None) -> None:
+    lines = [f"wrote {keys_text(counts['written'])}, and deleted {counts['deleted']:,}"]
+    if counts["skipped"]:
+        lines.append(f"skipped {keys_text(counts['skipped'])} as temporary or erased; --dry-run lists them")
+    if counts["conflicts"]:
+        lines.append(f"left {keys_text(counts['conflicts'])} that other clients changed meanwhile")
+    if before is not None:
+        lines.append(f"to undo this, roll back --to {before}")
+    raftlog.answer({**counts, "dry_run": False, "before": before}, "\n".join(lines))
+    if counts["conflicts"]:
+        raise click.exceptions.Exit(1)
 
 
 def _read_diffs(

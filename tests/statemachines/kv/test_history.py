@@ -213,6 +213,26 @@ def test_a_rollback_skips_temporary_keys_and_can_be_undone():
     assert [*contents(replica)] == ["changed", "given ttl", "new", "new lock", "ttl"]
 
 
+def test_a_rollback_of_one_key_leaves_longer_keys_alone():
+    replica = Replica()
+    replica.call(KeyValue.keep_history, HistoryLimits())
+    good = replica.call(KeyValue.put_many, [Put("a", b"old"), Put("ab", b"old")])
+    replica.call(
+        KeyValue.put_many, [Put("a", b"new"), Put("ab", b"new"), Put("b", b""), Put("c", b"", ttl=9000)]
+    )
+    difference = replica.call(KeyValue.diff_key, "a", good)
+    assert (difference.old.value, difference.new.value) == (b"old", b"new")
+    results = [replica.call(KeyValue.roll_back_key, key, good) for key in "abcd"]
+    counts = [(each.written, each.deleted, each.skipped) for each in results]
+    assert counts == [(1, 0, 0), (0, 1, 0), (0, 0, 1), (0, 0, 0)]
+    assert {key: stored.value for key, stored in contents(replica).items()} == {
+        "a": b"old",
+        "ab": b"new",
+        "c": b"",
+    }
+    assert replica.call(KeyValue.diff_key, "a", good) is None
+
+
 def test_the_versions_of_a_lost_history_are_not_kept():
     store = KeyValue()
     with pytest.raises(NoHistory):

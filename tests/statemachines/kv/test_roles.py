@@ -55,6 +55,7 @@ def test_a_key_or_prefix_must_lie_within_a_role(allows, key, may_read, may_write
                 KeyValue.diff_keys,
             )
         ),
+        allows(KeyValue.diff_key, key, 1),
         allows(KeyValue.get_many, ["shop/a", key]),
         allows(KeyValue.txn, [IfValue(key, "==", None)]),
         *(allows(KeyValue.txn, [], [], [operation]) for operation in (Get(key), Scan(key))),
@@ -63,6 +64,7 @@ def test_a_key_or_prefix_must_lie_within_a_role(allows, key, may_read, may_write
     writes += [allows(KeyValue.put, key, b""), allows(KeyValue.put_many, [Put("shop/a", b""), Put(key, b"")])]
     writes += [
         allows(KeyValue.erase_history, key),
+        allows(KeyValue.roll_back_key, key, 1),
         allows(KeyValue.roll_back_page, key, 1, 2),
         allows(KeyValue.roll_back_keys, key, 1),
     ]
