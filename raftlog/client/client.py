@@ -42,7 +42,7 @@ from raftlog.transport.client.link import AddressChecker, Dialer, Link, LinkBrok
 from raftlog.transport.client.optional_tls import OptionalTlsDialer
 from raftlog.transport.client.relay import RelayDialer
 from raftlog.transport.tls import CA_VARIABLE, TlsFiles
-from raftlog.util.clock import SystemClock
+from raftlog.util.clock import SystemClock, keep_time_running
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.util.fork_safety import check_same_process, fork_count, forks, grpc_works
 from raftlog.util.worker import refuse_if_importing
@@ -181,6 +181,7 @@ class Client(Calls):
         if self._is_entered:
             raise RuntimeError(ENTERED_TWICE)
         require_asyncio("Client", USE_BLOCKING_CLIENT)
+        keep_time_running(asyncio.get_running_loop())
         refuse_if_importing()
         self._addresses = checked_addresses(self._target)
         self._check_addresses()

@@ -19,6 +19,7 @@ from typing import Any, Generic, TypeVar
 
 from raftlog.client.client import ENTERED_TWICE, Client
 from raftlog.transport.client.link import Dialer
+from raftlog.util.clock import monotonic_seconds
 from raftlog.util.fork_safety import check_same_process, fork_count
 from raftlog.util.native_threads import make_flag, start_thread, uses_green_threads
 from raftlog.util.worker import refuse_if_importing
@@ -105,8 +106,8 @@ class ClientThread:
 
     def join(self, timeout: float) -> None:
         """Wait up to `timeout` seconds for the thread to end after `stop`."""
-        deadline = time.monotonic() + timeout
-        while not (self._start_token or self._ended.is_set) and time.monotonic() < deadline:
+        deadline = monotonic_seconds() + timeout
+        while not (self._start_token or self._ended.is_set) and monotonic_seconds() < deadline:
             time.sleep(_POLL_SECONDS)
 
     def _call_soon(self, callback: Callable[[], object]) -> bool:
@@ -175,7 +176,7 @@ def _loop_class() -> Callable[[], asyncio.AbstractEventLoop]:
     class Loop(uvloop.Loop):
         def time(self) -> float:
             # Callers' threads read this clock, and uvloop's own stands still while the loop sleeps.
-            return time.monotonic()
+            return monotonic_seconds()
 
     return Loop
 
@@ -326,12 +327,12 @@ def _close_all() -> None:
     open_threads = {
         thread: threads for thread, (forks, threads) in list(_without_block.items()) if forks == fork_count()
     }
-    deadline = time.monotonic() + _EXIT_SECONDS
+    deadline = monotonic_seconds() + _EXIT_SECONDS
     for thread, threads in open_threads.items():
         if threads.get(fork_count()) is thread:
             _stop(threads)
     for thread in open_threads:
-        thread.join(deadline - time.monotonic())
+        thread.join(deadline - monotonic_seconds())
 
 
 _without_block = weakref.WeakKeyDictionary[ClientThread, tuple[int, dict[int, ClientThread]]]()

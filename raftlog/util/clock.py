@@ -1,10 +1,14 @@
 """The `Clock` protocol, a process's source of time and entropy. Nodes use `SystemClock`; tests simulate it."""
 
 import os
+import sys
 import time
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from raftlog.core.ids import Micros
+
+if TYPE_CHECKING:
+    import asyncio
 
 
 class Clock(Protocol):
@@ -39,3 +43,20 @@ class SystemClock:
 
     def entropy(self) -> int:
         return int.from_bytes(os.urandom(8), "big") or 1
+
+
+def monotonic_seconds() -> float:
+    """Return the seconds of a monotonic clock that keeps running while a test freezes `time.monotonic`."""
+    return time.clock_gettime(time.CLOCK_MONOTONIC)
+
+
+def keep_time_running(loop: "asyncio.AbstractEventLoop") -> None:
+    """Keep the timers of asyncio's event loop working under freezegun, as its option `real_asyncio` does.
+
+    The loop's clock continues from its present value. Any other loop, such as a simulation's, keeps its own clock.
+    """
+    import asyncio
+
+    if "freezegun" in sys.modules and getattr(loop.time, "__func__", None) is asyncio.BaseEventLoop.time:
+        offset = loop.time() - monotonic_seconds()
+        loop.time = lambda: monotonic_seconds() + offset  # type: ignore[method-assign]

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from raftlog.util.clock import monotonic_seconds
 from raftlog.util.native_threads import uses_green_threads
 
 THREADS_REPLACED = (
@@ -60,8 +61,8 @@ class _ForkTracker:
         # Closed clients keep gRPC running until they are garbage collected. If all clients are closed, gRPC's
         # threads exit shortly after a collection, and the child can use gRPC.
         gc.collect()
-        until = time.monotonic() + _SHUTDOWN_TIMEOUT
-        while (running := _grpc_is_running()) and not _grpc_is_polled() and time.monotonic() < until:
+        until = monotonic_seconds() + _SHUTDOWN_TIMEOUT
+        while (running := _grpc_is_running()) and not _grpc_is_polled() and monotonic_seconds() < until:
             time.sleep(0.005)
         self._running = running
 

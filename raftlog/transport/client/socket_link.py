@@ -3,7 +3,6 @@
 import select
 import socket
 import ssl
-import time
 import weakref
 from contextlib import suppress
 from typing import Self
@@ -13,6 +12,7 @@ from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.direct import LENGTH, SWITCH, parse_offer, set_socket_options
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls_reload import OutgoingTls
+from raftlog.util.clock import monotonic_seconds
 
 _READ_BYTES = 64 << 10
 """More than a TLS record, so that no decrypted bytes stay behind, where `poll` would not see them."""
@@ -63,9 +63,9 @@ class SocketLink:
         self._unsent += LENGTH.pack(len(frame)) + frame
 
     def receive(self, timeout: float) -> bytes | None:
-        deadline = time.monotonic() + timeout
+        deadline = monotonic_seconds() + timeout
         while (frame := self._pop_frame()) is None:
-            if (remaining := deadline - time.monotonic()) <= 0:
+            if (remaining := deadline - monotonic_seconds()) <= 0:
                 return None
             try:
                 self._transfer(remaining)
