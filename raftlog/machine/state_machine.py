@@ -35,6 +35,8 @@ from raftlog.machine.timer_requests import (
     microseconds_of_date,
     microseconds_of_delay,
     stored_name,
+    warn_of_date,
+    warn_of_delay,
 )
 from raftlog.machine.undo import Undo
 from raftlog.util.picklable_error import Portable
@@ -267,7 +269,9 @@ class Context:
         name: str | None = None,
         keep_on_error: bool = False,
     ) -> None:
-        """Set a timer that runs the command `method(*args)` once, after `delay` microseconds of `monotonic` time.
+        """Set a timer that runs the command `method(*args)` once, after a `delay` of `monotonic` time.
+
+        Pass a `timedelta`. An integer counts microseconds, and logs a warning if it is less than a second.
 
         A timer never runs early, but may run late. A timer with a `name` replaces any pending timer of that name,
         and can be cancelled. Timers are replicated state, so they survive restarts and leader changes. A declared
@@ -294,6 +298,8 @@ class Context:
         Example:
             context.call_after(timedelta(minutes=10), self.release, seat, name=f"release {seat}")
         """
+        if type(delay) is int:
+            warn_of_delay(delay)
         self._set_timer(
             self.monotonic + microseconds_of_delay(delay), method, args, name, keep_on_error=keep_on_error
         )
@@ -318,6 +324,8 @@ class Context:
         Example:
             context.call_at(datetime(2030, 1, 1, tzinfo=UTC), self.close_auction, item)
         """
+        if type(log_time) is int:
+            warn_of_date(log_time, self.log_time)
         due = microseconds_of_date(log_time) - (0 if trust_clock else self.left_out)
         self._set_timer(due, method, args, name, trusts_clock=bool(trust_clock))
 

@@ -1,6 +1,8 @@
 """`TimerChange`, a command's request to set or cancel a timer, and the validation of its arguments for `Context`."""
 
 import hashlib
+import logging
+import sys
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from types import MethodType
@@ -16,6 +18,9 @@ _MAX_TIME: Final[Micros] = 1 << 58
 """The max absolute value of a timer's time: over 9,000 years."""
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
+_A_TIMEDELTA: Final = "a timedelta such as timedelta(seconds=1.5)"
+_SECOND: Final[Micros] = 1_000_000
+_warned_lines = set[tuple[str, int]]()
 
 
 class TimerChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -74,7 +79,33 @@ def microseconds_of_delay(delay: Micros | timedelta) -> Micros:
         TypeError: the delay is neither an integer nor a timedelta.
         ValueError: the delay is out of range.
     """
-    return _validate_time(delay // _MICROSECOND if isinstance(delay, timedelta) else delay, "a timedelta")
+    return _validate_time(delay // _MICROSECOND if isinstance(delay, timedelta) else delay, _A_TIMEDELTA)
+
+
+def warn_of_delay(delay: Micros) -> None:
+    """Warn if a bare number is so small that its author probably meant seconds. Call this from `Context` only."""
+    if 0 < delay < _SECOND:
+        _warn_once(
+            f"this timer runs after {delay / 1000:g} ms, because a bare number counts microseconds. For seconds, "
+            f"write timedelta(seconds={delay}); to keep this delay, write timedelta(microseconds={delay})"
+        )
+
+
+def warn_of_date(date: Micros, now: Micros) -> None:
+    """Warn if a bare number looks like seconds or milliseconds since 1970, or like seconds added to the log time."""
+    if 0 < date < now // 100 or 0 < date - now < _SECOND:
+        _warn_once(
+            "this timer runs at once, because a bare number counts microseconds since 1970: pass a datetime"
+        )
+
+
+def _warn_once(text: str) -> None:
+    # `warnings` could raise, and so change the command's result on one node.
+    caller = sys._getframe(3)
+    place = caller.f_code.co_filename, caller.f_lineno
+    if place not in _warned_lines and not caller.f_globals.get("__name__", "").startswith("statemachines."):
+        _warned_lines.add(place)
+        logging.getLogger("raftlog").warning("%s:%d: %s", *place, text)
 
 
 def _validate_time(time: object, or_else: str) -> Micros:
