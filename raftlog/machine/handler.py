@@ -100,7 +100,8 @@ def handler(
     cancelled when its node stops leading. Each shard has its own order. `raftlog docs side-effects` has the rest.
 
     Args:
-        machine: the class that emits the events, defined in the same module. Subclasses inherit the handler.
+        machine: the class that emits the events. Its module or package must define or import the handler.
+            Subclasses inherit the handler.
         name: the name under which the cluster keeps the unhandled events; by default the function's name.
         timeout: the seconds after which an attempt is cancelled, and counts as failed.
         max_backlog: the number of unhandled events at which the state machine, or the shard, rejects commands as busy.
@@ -123,15 +124,17 @@ def handler(
         where = f"the handler {own_name} of {machine.__name__}"
         if not inspect.iscoroutinefunction(function):
             raise MachineRefused(f"{where} must be `async def`; run blocking calls with asyncio.to_thread")
-        if function.__module__ != machine.__module__:  # a node imports only the module of the class
+        if machine.__module__.startswith("statemachines.") and function.__module__ != machine.__module__:
             raise MachineRefused(
-                f"{where} must be in the module of its class, {machine.__module__}: move the handler, or define a "
-                f"subclass in {function.__module__}"
+                f"{where} would never run, because {machine.__module__} does not import it: define a subclass in "
+                f"{function.__module__}"
             )
         if not own_name.isidentifier():
             raise MachineRefused(f"{where} needs a name that is a Python identifier")
         own = _HANDLERS.setdefault(machine, {})
         if own_name in own:
+            if function.__module__ == "__main__" != own[own_name].function.__module__:
+                return function  # a script that the class's module has also imported under its own name
             raise MachineRefused(f"{where} is defined twice: give each handler its own name")
         parameters = list(inspect.signature(function).parameters.values())
         if not 1 <= len(parameters) <= 2 or any(

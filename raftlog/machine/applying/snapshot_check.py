@@ -13,6 +13,7 @@ import xxhash
 
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.handler_modules import check_handler_modules
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState
@@ -103,12 +104,13 @@ def live_difference(applier: Applier, view: Any) -> str | None:
 
 
 def check_restorable(make: Callable[[], StateMachine]) -> None:
-    """Verify that a state machine's initial state survives a snapshot and a restore.
+    """Verify that a class's initial state survives a snapshot and a restore, and that nodes find its handlers.
 
     A class with its own `write` is not tested here, but only when it takes real snapshots.
 
     Raises:
-        MachineRefused: a snapshot would lose or change something. The message says how to fix the class.
+        MachineRefused: a snapshot would lose or change something, or a handler would not run. The message says
+            how to fix the class.
     """
     if not callable(make):
         raise MachineRefused(
@@ -117,6 +119,7 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
     if isinstance(make, type) and not issubclass(make, StateMachine):
         raise MachineRefused(f"{make.__name__} is no state machine: make it a subclass of raftlog.Machine")
     applier = Applier(make)
+    check_handler_modules(applier.class_versions.newest)
     if not (isinstance(applier.machine, Machine) and applier.machine._state):
         return
     written = list(applier.write(applier.capture()))
