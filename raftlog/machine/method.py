@@ -82,6 +82,10 @@ class Method(Generic[Direct, Wire, R_co]):
         shard_by: ShardBy | None = None,
         merge: Merge | None = None,
     ) -> None:
+        if isinstance(function, property | cached_property):
+            raise MachineRefused(
+                "a command or query is a method, and cannot be a property: remove one of the decorators"
+            )
         self.function: Callable[..., R_co] = with_limited_cache(function)
         self.name: str = function.__name__
         """The wire id."""
@@ -384,6 +388,7 @@ class Call:
                 encode_own_result,
                 lambda value, _: encode_own_result(value),
             )
+        self.encode_other = partial(_naming_method, self.encode_other, self.where, function)
         self.decode_result = lenient_decoder(self.result_type)
         self.decode_error = error_decoder(method.errors, self.where)
 
@@ -507,6 +512,21 @@ def _missing_argument(name: str) -> None:
     raise TypeError(f"Missing required argument {name!r}")
 
 
+def _naming_method(
+    encode: Callable[[Any, int], bytes], where: str, function: Callable[..., Any], result: object, level: int
+) -> bytes:
+    """Encode a result. The method has already returned, so the traceback of an error would not lead there."""
+    try:
+        return encode(result, level)
+    except TypeError as error:
+        code = getattr(inspect.unwrap(function), "__code__", None)
+        place = "" if code is None else f" ({code.co_filename}, line {code.co_firstlineno})"
+        raise TypeError(
+            f"{where}{place} has run, but its result cannot be encoded: {error}. Return the annotated type, such as "
+            "list(...) of a view, deque or generator"
+        ) from None
+
+
 def _refuse_private_fields(result: object) -> bytes:
     raise TypeError("it has private fields")
 
@@ -523,7 +543,10 @@ def _hints(owner: type, function: Callable[..., Any], where: str) -> dict[str, A
 def _check_parameter(where: str, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> None:
     text = f"parameter '{parameter.name}' of {where}"
     if parameter.kind in (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD):
-        raise MachineRefused(f"{text} takes any number of arguments: name each one, or take a list or dict")
+        raise MachineRefused(
+            f"{text} takes any number of arguments: name each one, or take a list or dict. If it belongs to a "
+            "decorator, use functools.wraps there"
+        )
     if parameter.name not in hints:
         raise MachineRefused(f"{text} has no annotation: its type is its encoding")
     if hints[parameter.name] is Context:

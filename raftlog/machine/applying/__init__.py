@@ -5,9 +5,11 @@
 - `faults`: decides whether an exception becomes a result or stops the replica.
 - `isolation`: gives the user's code the same interpreter settings on every thread.
 - `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
+- `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
 - `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
 - `children`: divides the state into the first snapshots of a split's children.
+- `handler_modules`, `class_warnings`: find handlers that would not run, and other mistakes that would show late.
 - `dependencies`: the libraries, variables and files that a class uses.
 """

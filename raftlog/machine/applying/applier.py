@@ -48,6 +48,7 @@ from raftlog.core.versions import (
 )
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, TAKES_EFFECT, CommandRunner
+from raftlog.machine.applying.default_dicts import remove_added_keys
 from raftlog.machine.applying.faults import (
     CallInterrupted,
     FaultReport,
@@ -760,6 +761,7 @@ class Applier:
             return NO_MACHINE
         self.query_count += 1
         self._running_query = body
+        sizes = self._runner.default_dicts.sizes() if self._runner.default_dicts else ()
         try:
             result = (
                 isolation.run_alone(target.query, body, is_query=True)
@@ -781,6 +783,8 @@ class Applier:
         finally:
             if self._running_query is body:  # otherwise this query was abandoned, and another may be running
                 self._running_query = None
+                if sizes:
+                    remove_added_keys(sizes)
 
     def run_isolated(self, work: Callable[..., R], *args: object) -> R:
         """Run work that calls the state machine's code under its interpreter settings, on any thread."""

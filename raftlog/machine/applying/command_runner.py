@@ -12,6 +12,7 @@ from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, MANY_GROUPS, SPLITS_SHARDS
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.applying.default_dicts import DefaultDicts
 from raftlog.machine.applying.faults import (
     FaultReport,
     NewerCommandVersion,
@@ -157,6 +158,7 @@ class CommandRunner:
     def replace_machine(self, machine: StateMachine, level: int) -> None:
         """Switch to another instance of the user's state machine, keeping the built-in tables."""
         self.machine = machine
+        self.default_dicts = DefaultDicts.of(machine)
         self.shared = machine if isinstance(machine, SharesFiles) else None
         self.checkpoints = machine if isinstance(machine, HasCheckpoints) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None

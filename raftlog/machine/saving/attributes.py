@@ -198,6 +198,12 @@ class ClassState:
                 )
                 + ", or override capture, write and restore"
             )
+        for name in self.names:
+            if isinstance(getattr(machine, name, None), dataclasses.Field):
+                raise MachineRefused(
+                    f"{self._owner}.{name} has field(...) as its default, which only a dataclass understands: set it "
+                    "in __init__, or write @dataclass above the class"
+                )
         if unset := [name for name in self.names if not hasattr(machine, name)]:
             raise MachineRefused(
                 f"{self._owner}.{unset[0]} is annotated but never set: set it in __init__, or call "

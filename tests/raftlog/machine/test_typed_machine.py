@@ -372,3 +372,20 @@ def test_a_class_emits_what_any_of_its_bases_emits():
         pass
 
     assert set(Both.emits) == {Sold, Bought}
+
+
+def test_a_result_that_cannot_be_encoded_names_its_method_and_line() -> None:
+    class Names(Machine):
+        @command
+        def names(self) -> list[str]:
+            return {"ann": 1}.keys()
+
+    with pytest.raises(
+        TypeError, match=r"Names.names \(.*test_typed_machine.py, line \d+\) has run.* list\("
+    ):
+        Names().apply(encode_call(Names.names), Context())
+
+
+def test_a_property_is_no_query() -> None:
+    with pytest.raises(MachineRefused, match="cannot be a property"):
+        query(property(len))

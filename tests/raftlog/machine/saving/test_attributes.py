@@ -307,3 +307,11 @@ def test_a_cached_property_must_be_what_it_would_be_after_a_restore() -> None:
         SnapshotRefused, match=r"Cart.total is a cached_property, and its state has changed since"
     ):
         verify_snapshot(applier.rebuild, lambda: written, cart)
+
+
+def test_a_default_of_a_dataclass_is_explained() -> None:
+    class Shop(Machine):
+        items: list[str] = field(default_factory=list)
+
+    with pytest.raises(MachineRefused, match=r"Shop.items has field\(...\) as its default"):
+        Applier(Shop)
