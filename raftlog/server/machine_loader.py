@@ -8,6 +8,7 @@ from pathlib import Path
 
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.split import public_name
+from raftlog.machine.applying.class_warnings import warn_of_mistakes
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.applying.sources import import_pinned
@@ -143,6 +144,7 @@ def _validate_class(spec: str, candidate: object) -> type[StateMachine]:
         raise BadMachine(f"state machine {spec!r} cannot be served: {error}") from error
     except (Exception, SystemExit) as error:
         raise BadMachine(f"state machine {spec!r}: its __init__ raised {describe_error(error)}") from error
+    warn_of_mistakes(candidate)
     return candidate
 
 
