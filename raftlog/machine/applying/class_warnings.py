@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import cache, cached_property
 from typing import Any, Final
 
-from raftlog.machine.applying.sources import sources_of
+from raftlog.machine.applying.fingerprint import always_imported
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine
 
@@ -29,16 +29,16 @@ def warn_of_mistakes(machine: type) -> None:
     """Issue a `RuntimeWarning`, with the user's file and line, for each mistake in a class. Only once per class."""
     if not issubclass(machine, Machine):
         return
-    sources = {source.name: source for source in sources_of(machine).modules}
+    sources = always_imported(machine)
     reported = set[str]()
     for base in machine.__mro__:
-        if (source := sources.get(base.__module__)) is None:
+        if (module := sys.modules.get(base.__module__)) is None or not sources.get(module):
             continue
-        for method in _methods_of(base, source.text):
+        for method in _methods_of(base, sources[module]):
             for line, text in _mistakes_in(machine, base, method):
                 if text not in reported:
                     reported.add(text)
-                    warnings.warn_explicit(text, RuntimeWarning, source.file, line, source.name)
+                    warnings.warn_explicit(text, RuntimeWarning, str(module.__file__), line, module.__name__)
 
 
 def _methods_of(cls: type, text: str) -> list[ast.FunctionDef]:

@@ -87,6 +87,28 @@ def sources(machine: type) -> list[tuple[ModuleType, str]]:
     return pairs
 
 
+@cache
+def always_imported(machine: type) -> dict[ModuleType, str]:
+    """Return the source of a class's modules, and of the user modules that their top-level statements import.
+
+    Unlike `sources`, the result does not depend on what else the process has imported.
+    """
+    names = [base.__module__ for base in machine.__mro__]
+    packages = frozenset(name.partition(".")[0] for name in names)
+    skipped = {*_OWN_PACKAGES, "statemachines", *sys.stdlib_module_names} - {"__main__"}
+    found: dict[ModuleType, str] = {}
+    while names:
+        module = sys.modules.get(name := names.pop())
+        if module is None or module in found or name.partition(".")[0] in skipped:
+            continue
+        if _is_users_module(module, packages):
+            found[module] = ""
+            with suppress(OSError, TypeError):
+                found[module] = _text_of(module)
+            names += _names_imported_by(module)
+    return found
+
+
 def _text_of(module: ModuleType) -> str:
     """Return the text that a module was loaded from if that is known, or else that of its file."""
     return getattr(vars(module).get("__loader__"), "pinned_text", "") or inspect.getsource(module)

@@ -5,6 +5,7 @@ may still be known to the present process, as in a test, or to no process at all
 """
 
 import ast
+import re
 import sys
 import warnings
 from collections.abc import Iterator
@@ -12,10 +13,14 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
+from raftlog.machine.applying.fingerprint import always_imported
 from raftlog.machine.applying.sources import Source, sources_of
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
+
+_DECORATOR = re.compile(r"\n@[\w.]*handler\(")
+_warned: dict[str | tuple[str, type[Warning], int], int] = {}
 
 
 def check_handler_modules(machine: type[StateMachine]) -> None:
@@ -26,14 +31,12 @@ def check_handler_modules(machine: type[StateMachine]) -> None:
     Raises:
         MachineRefused: the class has a handler in a module that its code does not import.
     """
-    sources = sources_of(machine).modules if machine.emits else ()
-    if not sources:
+    modules = always_imported(machine) if machine.emits else {}
+    if not any(modules.values()):
         return
-    imported = {base.__module__ for base in machine.__mro__}.union(
-        *((source.name, *source.imports) for source in sources)
-    )
     for handler in handlers_of(machine).values():
-        if (module := handler.function.__module__) not in imported:
+        module = handler.function.__module__
+        if sys.modules.get(module) not in modules and not _may_import(machine, module):
             raise MachineRefused(_describe(machine, handler.name, module))
     for module, file, function in _handlers_in_files(machine):
         if module not in sys.modules:
@@ -47,7 +50,11 @@ def check_handler_modules(machine: type[StateMachine]) -> None:
             )
 
 
-_warned: dict[str | tuple[str, type[Warning], int], int] = {}
+def _may_import(machine: type, module: str) -> bool:
+    """Return whether any statement in a class's code imports a module. This search can take long."""
+    return any(module in (source.name, *source.imports) for source in sources_of(machine).modules) or any(
+        base.__module__ == module for base in machine.__mro__
+    )
 
 
 def _describe(machine: type, handler: str, module: str) -> str:
@@ -58,26 +65,27 @@ def _describe(machine: type, handler: str, module: str) -> str:
     )
 
 
-@cache
-def _handlers_in_files(machine: type) -> list[tuple[str, str, ast.AsyncFunctionDef]]:
-    """Return the module, file and definition of each top-level function that has `@handler` for this class."""
-    found: list[tuple[str, str, ast.AsyncFunctionDef]] = []
-    for source in _sources_around(machine):
-        try:
-            statements = ast.parse(source.text).body
-        except (SyntaxError, ValueError):
-            continue
+def _handlers_in_files(machine: type) -> Iterator[tuple[str, str, ast.AsyncFunctionDef]]:
+    """Yield the module, file and definition of each top-level function that has `@handler` for this class."""
+    module = sys.modules.get(machine.__module__)
+    if (file := getattr(module, "__file__", None)) is None:
+        return
+    depth = machine.__module__.count(".") + hasattr(module, "__path__")
+    folders = Path(file).absolute().parents
+    if depth >= len(folders):
+        return
+    for source, statements in _modules_with_handlers(
+        folders[depth], folders[depth - 1].name if depth else ""
+    ):
         # Another class may have the same name. A package may export the class of one of its modules.
         packages = {name.partition(".")[0] for name in source.imports}
         names = {base.__name__ for base in machine.__mro__ if base.__module__.partition(".")[0] in packages}
         names -= {statement.name for statement in statements if isinstance(statement, ast.ClassDef)}
-        found += [
-            (source.name, source.file, statement)
-            for statement in statements
-            if isinstance(statement, ast.AsyncFunctionDef)
-            and not names.isdisjoint(map(_handled_class, statement.decorator_list))
-        ]
-    return found
+        for statement in statements:
+            if isinstance(statement, ast.AsyncFunctionDef) and not names.isdisjoint(
+                map(_handled_class, statement.decorator_list)
+            ):
+                yield source.name, source.file, statement
 
 
 def _handled_class(decorator: ast.expr) -> str:
@@ -89,16 +97,15 @@ def _handled_class(decorator: ast.expr) -> str:
             return ""
 
 
-def _sources_around(machine: type) -> Iterator[Source]:
-    """Yield the modules that mention handlers in the class's package, or in its folder if it has no package."""
-    own = {source.name: source for source in sources_of(machine).modules}
-    if (module := own.get(machine.__module__)) is None:
-        return
-    yield from (source for source in own.values() if source is not module and "handler(" in source.text)
-    depth = module.name.count(".") + module.is_package
-    root = Path(module.file).parents[depth]
-    for file in sorted((root / module.name.partition(".")[0]).rglob("*.py") if depth else root.glob("*.py")):
-        name = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
-        with suppress(OSError):
-            if name not in own and b"handler(" in (content := file.read_bytes()):
-                yield Source(name, str(file), content.decode(errors="replace"), file.name == "__init__.py")
+@cache
+def _modules_with_handlers(root: Path, package: str) -> list[tuple[Source, list[ast.stmt]]]:
+    """Parse the modules that have a decorator `handler`: those of a package in `root`, or else those of `root`."""
+    modules = []
+    for file in sorted((root / package).rglob("*.py") if package else root.glob("*.py")):
+        with suppress(OSError, SyntaxError, ValueError):
+            if _DECORATOR.search(text := file.read_text(encoding="utf-8", errors="replace")):
+                name = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+                modules.append(
+                    (Source(name, str(file), text, file.name == "__init__.py"), ast.parse(text).body)
+                )
+    return modules

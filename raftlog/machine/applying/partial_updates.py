@@ -11,20 +11,21 @@ import dis
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import cache, wraps
 from operator import attrgetter
-from types import FrameType
+from types import FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftlog.machine.applying.sources import BUNDLED, sources_of
+from raftlog.machine.applying.fingerprint import always_imported
 from raftlog.machine.applying.state_classes import StateClass, state_classes
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.field_values import FieldType
 from raftlog.machine.values.models import is_model
+from raftlog.machine.values.nodes import OBJECT_TYPES, has_node
 from raftlog.machine.values.object_fields import set_field
 
 R = TypeVar("R")
@@ -33,8 +34,7 @@ _REPLACE_FUNCTIONS: Final = (
     ("dataclasses", "replace"), ("msgspec.structs", "replace"), ("copy", "replace"), ("attr", "evolve"),
     ("attrs", "evolve"),
 )  # fmt: skip
-_NAMES_REPLACE: Final = re.compile(r"\b(_?replace|evolve)\b")
-_NAMES_SETATTR: Final = re.compile(r"\bsetattr\b")
+_OPERATIONS: Final = re.compile(r"\b(model_copy|model_construct|_?replace|evolve|setattr)\b")
 _STORE_ATTR: Final = dis.opmap["STORE_ATTR"]
 _MISSING: Final = object()
 
@@ -58,9 +58,10 @@ class PartialUpdates:
         classes = sorted(
             state_classes(machine), key=attrgetter("is_in_model")
         )  # the last use of a class counts
-        modules = sources_of(machine).modules if classes else ()
-        uses_replace = any(_NAMES_REPLACE.search(module.text) for module in modules)
-        uses_setattr = any(_NAMES_SETATTR.search(module.text) for module in modules)
+        modules = always_imported(machine) if classes else {}
+        named = {name for text in modules.values() for name in _OPERATIONS.findall(text)}
+        uses_replace = not named.isdisjoint(("replace", "_replace", "evolve"))
+        self._modules = frozenset(module.__name__ for module in modules)
         self.copied: dict[type, _Fields] = {}
         """The classes whose changed copies are checked."""
         self.assigned: dict[type, _Fields] = {}
@@ -71,21 +72,31 @@ class PartialUpdates:
             is_generic = bool(getattr(cls, "__parameters__", ()))
             if is_generic and any(other.cls is cls and other.fields != each.fields for other in classes):
                 continue  # a generic class with several type arguments, which its instances do not tell apart
-            if is_model(cls):
-                self.copied[cls] = self.assigned[cls] = fields
+            if is_model(cls) and not named.isdisjoint(("model_copy", "model_construct", "replace")):
+                self.copied[cls] = fields
                 _wrap_model(cls)
-                continue
-            if uses_replace and Machine not in cls.__mro__:
+            elif uses_replace and Machine not in cls.__mro__:
                 self.copied[cls] = fields
                 _wrap_named_tuple(cls)
-            if uses_setattr and not _is_frozen(cls):
+            # pydantic's constructors take a dict for a nested object, so people expect that of assignments too.
+            takes_dicts = is_model(cls) and any(has_node(field.type, OBJECT_TYPES) for field in each.fields)
+            if takes_dicts or ("setattr" in named and not _is_frozen(cls)):
                 self.assigned[cls] = fields
                 _wrap_setattr(cls)
-        if uses_replace and self.copied:
-            _wrap_replace_functions(module.name for module in modules)
+        if uses_replace and not all(map(is_model, self.copied)):
+            _wrap_replace_functions(modules)
 
     def __bool__(self) -> bool:
         return bool(self.copied or self.assigned)
+
+    def covers_call(self, caller: FrameType) -> bool:
+        """Return whether a frame of the class's own modules is calling a function, such as `setattr`.
+
+        A statement such as `self.id = id` in `__init__` is no call: it may store a value that the next line converts.
+        Other modules may have imported a replace function before it was wrapped, on some replicas only.
+        """
+        is_statement = caller.f_code.co_code[caller.f_lasti] == _STORE_ATTR
+        return not is_statement and caller.f_globals.get("__name__") in self._modules
 
     def run(self, work: Callable[[], R]) -> R:
         """Run commands on this thread, and check their updates."""
@@ -173,8 +184,12 @@ def _inherited(cls: Any, name: str) -> Callable[..., Any]:
         function: Callable[..., Any] = getattr(own, "__func__", own)
         return function
 
-    @wraps(getattr(getattr(cls, name), "__func__", getattr(cls, name)))
+    inherited = getattr(getattr(cls, name), "__func__", getattr(cls, name))
+
+    @wraps(inherited)
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if type(self) is cls:
+            return inherited(self, *args, **kwargs)
         return getattr(super(cls, self), name)(*args, **kwargs)
 
     return call
@@ -193,7 +208,6 @@ def _wrap_model(cls: Any) -> None:
         return _checked_copy(construct(model, *args, **kwargs), None)
 
     cls.model_copy, cls.model_construct = model_copy, classmethod(model_construct)
-    _wrap_setattr(cls)
 
 
 @cache
@@ -204,21 +218,15 @@ def _wrap_named_tuple(cls: Any) -> None:
 
 @cache
 def _wrap_setattr(cls: Any) -> None:
-    own, checks_statements = vars(cls).get("__setattr__"), is_model(cls)
-
-    def assign(self: Any, name: str, value: Any) -> None:
-        if own is None:
-            super(cls, self).__setattr__(name, value)
-        else:
-            own(self, name, value)
+    assign, checks_statements = _inherited(cls, "__setattr__"), is_model(cls)
 
     def checked(self: Any, name: str, value: Any) -> None:
         updates = _running.updates
-        fields = None if updates is None else updates.assigned.get(type(self))
         if (
-            fields is None
+            updates is None
+            or (fields := updates.assigned.get(type(self))) is None
             or ((field := fields.types.get(name)) is not None and type(value) in field.plain_classes)
-            or not (checks_statements or _calls_setattr(sys._getframe(1)))
+            or not (checks_statements or updates.covers_call(sys._getframe(1)))
         ):
             assign(self, name, value)
             return
@@ -240,17 +248,6 @@ def _wrap_setattr(cls: Any) -> None:
     cls.__setattr__ = checked
 
 
-def _calls_setattr(frame: FrameType) -> bool:
-    """Return whether the user's code calls `setattr`.
-
-    A statement such as `self.id = id` in `__init__` does not count: it may store a value that the next line converts.
-    """
-    return (
-        frame.f_code.co_code[frame.f_lasti] != _STORE_ATTR
-        and frame.f_globals.get("__name__", "").partition(".")[0] not in BUNDLED
-    )
-
-
 def _is_frozen(cls: Any) -> bool:
     return issubclass(cls, tuple) or (issubclass(cls, msgspec.Struct) and cls.__struct_config__.frozen)
 
@@ -259,8 +256,8 @@ _wrappers: dict[int, Callable[..., Any]] = {}
 """The wrapper of each replace function, by the function's id."""
 
 
-def _wrap_replace_functions(modules: Iterable[str]) -> None:
-    """Wrap the functions in their libraries, and in those of these modules that have already imported them.
+def _wrap_replace_functions(modules: Iterable[ModuleType]) -> None:
+    """Wrap the functions in their libraries, and in these modules, which may have imported them.
 
     The classes offer no hook for this: `msgspec.structs.replace` calls no method that is added to a struct later.
     """
@@ -269,15 +266,15 @@ def _wrap_replace_functions(modules: Iterable[str]) -> None:
         if function is not None and function not in _wrappers.values():
             setattr(sys.modules[library], name, _wrappers.setdefault(id(function), _checking(function)))
     for module in modules:
-        names: Mapping[str, object] = getattr(sys.modules.get(module), "__dict__", {})
-        for name, value in list(names.items()):
+        for name, value in list(vars(module).items()):
             if id(value) in _wrappers:
-                setattr(sys.modules[module], name, _wrappers[id(value)])
+                setattr(module, name, _wrappers[id(value)])
 
 
 def _checking(replace: Callable[..., R]) -> Callable[..., R]:
     @wraps(replace)
     def checked(*args: Any, **changes: Any) -> R:
-        return _checked_copy(replace(*args, **changes), changes)
+        value, updates = replace(*args, **changes), _running.updates
+        return _checked_copy(value, changes) if updates and updates.covers_call(sys._getframe(1)) else value
 
     return checked

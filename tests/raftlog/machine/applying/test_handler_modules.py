@@ -86,7 +86,7 @@ def test_the_handlers_of_a_namesake_are_not_reported(load):
         "hm_orders": ORDERS,
         "hm_old": ORDERS,
         "hm_mails": MAILS.format("hm_old"),
-        "hm_broken": "handler(",
+        "hm_broken": "\n@handler(",
     }
     orders = load(files, "hm_orders")
     check_restorable(orders)  # a warning would fail the test
