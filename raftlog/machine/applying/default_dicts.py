@@ -4,7 +4,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Self, TypeAlias
 
-from raftlog.machine.division import unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
 
 Sizes: TypeAlias = Sequence[tuple[defaultdict[Any, Any], int]]
@@ -19,8 +18,10 @@ class DefaultDicts:
 
     @classmethod
     def of(cls, machine: StateMachine) -> Self | None:
-        """Find the attributes in a new or restored state. Return None if it has none."""
-        machine = unwrapped_machine(machine)
+        """Find the attributes in a new or restored state. Return None if it has none.
+
+        The wrappers of `check_machine` have none, so that check still reports the query.
+        """
         saved = () if machine._state is None else machine._state.names
         names = [name for name in saved if type(getattr(machine, name, None)) is defaultdict]
         return cls(machine, names) if names else None

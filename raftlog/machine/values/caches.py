@@ -141,7 +141,7 @@ class CachedFunction:
 
 def with_limited_cache(function: Any) -> Any:
     """Return a `CachedFunction` in place of a function with an `lru_cache`, and any other function as it is."""
-    return CachedFunction(function) if isinstance(function, _LRU_CACHE) else function
+    return CachedFunction(function) if type(function) is _LRU_CACHE else function
 
 
 def _replace_member(cls: type, name: str, member: Any) -> object | None:
@@ -154,9 +154,8 @@ def _replace_member(cls: type, name: str, member: Any) -> object | None:
         member = with_limited_cache(member)
     if member is not vars(cls)[name]:
         setattr(cls, name, member)
+    if not hasattr(type(member), "__get__"):  # inspecting a constant could evaluate a lazy proxy
+        return None
     # A property has its function in `fget`, and a command or query in `function`.
-    parts = (
-        member,
-        *(getattr(member, part, None) for part in ("fget", "function") if hasattr(member, "__get__")),
-    )
+    parts = member, getattr(member, "fget", None), getattr(member, "function", None)
     return next((part for part in parts if isinstance(part, _CachedProperty | CachedFunction)), None)
