@@ -48,6 +48,7 @@ from raftlog.core.versions import (
 )
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, TAKES_EFFECT, CommandRunner
+from raftlog.machine.applying.default_dicts import remove_added_keys
 from raftlog.machine.applying.faults import (
     CallInterrupted,
     FaultReport,
@@ -198,8 +199,8 @@ class Applier:
         """
         self.class_versions = ClassVersions(make, folder)
         self.checks = CommandChecks(self._machine_of, self.class_versions)
-        isolation = self._isolation = Isolation(self.class_versions.newest)
-        self.first_versions = versions or Versions(LEVEL, self.class_versions.version)
+        isolation = self._isolation = Isolation(self.class_versions.newest, lambda: self.versions.level)
+        self.first_versions = self.versions = versions or Versions(LEVEL, self.class_versions.version)
         """The versions in force before the first entry."""
         self.skipped = tuple(skipped)
         """The commands that operators have voted to skip."""
@@ -762,9 +763,12 @@ class Applier:
             return NO_MACHINE
         self.query_count += 1
         self._running_query = body
+        sizes = self._runner.default_dicts.sizes() if self._runner.default_dicts else ()
         try:
             result = (
-                isolation.run_alone(target.query, body) if isolation.isolates_calls else target.query(body)
+                isolation.run_alone(target.query, body, is_query=True)
+                if isolation.isolates_calls
+                else target.query(body)
             )
             if result.kind is _BAD_COMMAND:  # a query is not replicated, so the reason can be detailed
                 unversioned = Command(0, 0, 0, machine, target.version, body)
@@ -781,6 +785,8 @@ class Applier:
         finally:
             if self._running_query is body:  # otherwise this query was abandoned, and another may be running
                 self._running_query = None
+                if sizes:
+                    remove_added_keys(sizes)
 
     def run_isolated(self, work: Callable[..., R], *args: object) -> R:
         """Run work that calls the state machine's code under its interpreter settings, on any thread."""

@@ -57,5 +57,5 @@ def test_a_restart_names_a_syntax_error(tmp_path) -> None:
         developer.edit("app.py", "(Machine):", "(Machine)")
         assert (
             "SyntaxError: invalid syntax (app.py, line 2)"
-            in raftlog("restart", "--dir", tmp_path / "data").error
+            in process("restart", "--dir", tmp_path / "data").error
         )

@@ -108,10 +108,10 @@ def test_a_single_node_keeps_serving_the_old_code_after_each_failure(project) ->
 def test_fields_and_commands_change_in_a_state_machine_after_the_first(project) -> None:
     (project / "shop/core.py").write_text(FILES["shop/core.py"].replace("prise", "price"))
     with Developer(project, "--machine", "kv", "--machine", "shop.core:Shop", "--reload") as developer:
-        assert wait_until(lambda: developer.call("shop/sell", price=10) == 1)
+        assert developer.call("sell", price=10) == 1
         developer.reload("shop/models.py", "price: int", "price: int\n    note: str = ''")
         developer.reload("shop/core.py", "def sell", "def add")
-        assert developer.call("shop/add", price=20) == 2
+        assert developer.call("add", price=20) == 2
         developer.reload("shop/models.py", "\n    note: str = ''", "")
-        assert developer.call("shop/prices") == [10, 20]
+        assert developer.call("prices") == [10, 20]
     assert developer.shown.count("warning: the new code drops Shop.sales[...].note") == 1
