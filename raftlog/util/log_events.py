@@ -34,6 +34,10 @@ class LogEvent(StrEnum):
     """The `check` could not run."""
     OLD_FAULT = "old-fault"
     """A command fails during the replay of a log whose results were not recorded."""
+    UNSEEN_FAULT = "unseen-fault"
+    """Code without a caller, such as a timer's command or a migration, raised an exception at `index` and `ordinal`."""
+    HANDLER_FAILED = "handler-failed"
+    """A handler has failed at the event with this `key`, and will be retried."""
 
     def __repr__(self) -> str:
         return repr(self.value)

@@ -599,7 +599,9 @@ class CommandReports:
         description = f"{fault.method} raised {cause}"
         if fault.ordinal is not None:
             self.faults[fault.index, fault.ordinal] = cause
-        fields = {"index": fault.index, "ordinal": fault.ordinal}
+        fields: dict[str, object] = {"index": fault.index, "ordinal": fault.ordinal}
+        if not fault.has_caller:
+            fields |= {"kind": LogEvent.UNSEEN_FAULT}
         if fault.timer:
             self._on_event(
                 f"{fault.timer} has failed, and is not run again: {description}", {**fields, **ERROR}

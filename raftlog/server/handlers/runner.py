@@ -23,6 +23,7 @@ from raftlog.server.leadership import leading
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.transport.backoff import Backoff
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error, printable
 
 FIRST_BACKOFF_SECONDS: Final = 0.25
@@ -134,7 +135,14 @@ class _Worker:
             if reason != logged:
                 logged, trace = reason, _traceback_of(error)
                 text = f"the handler {name} has failed, and will be retried: {reason}"
-                self._log(text, group=self._group, key=due.key, level="warning", traceback=trace)
+                self._log(
+                    text,
+                    group=self._group,
+                    key=due.key,
+                    level="warning",
+                    traceback=trace,
+                    kind=LogEvent.HANDLER_FAILED,
+                )
             await self._record(outbox_command(Outbox.fail, name, position, reason))
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next()):
