@@ -12,6 +12,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
+from raftlog.checks.debugging import observed
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, TIMEOUT_SECONDS, CommandTimeout, run_limited
@@ -285,7 +286,8 @@ class Audit:
         was_hashed = not self.steps or self.steps[-1].state is not None
         before = self._hash_before(original.machine) if self._queries and was_hashed else None
         for query in self._queries:
-            result, name = original.query(query), original.machine.method_of(query)
+            with observed():
+                result, name = original.query(query), original.machine.method_of(query)
             self._check_result(
                 users_machine(original), query, result, name, partial(_place_in_query, original, query)
             )
@@ -389,7 +391,12 @@ class Audit:
         before = self._hash_before(machine) if self._hashes.every == 1 else None
         # Run the command with side effects blocked and under a time limit.
         detector = EffectDetector()
-        result, error = outcome_of(lambda: run_limited(lambda: detector.run(run), self._timeout))
+
+        def run_checked() -> Result:
+            with observed():
+                return run_limited(lambda: detector.run(run), self._timeout)
+
+        result, error = outcome_of(run_checked)
         if detector.effect:
             self._report("sealed", f"{command_text}: {detector.effect}")
         elif isinstance(error, OutsideEffect):
@@ -423,7 +430,9 @@ class Audit:
         self._check_result(
             machine, body, result, command_text, lambda: self._location(context, location_of_return)
         )
-        if self._invariant is not None and (problem := self._invariant(machine)):
+        with observed():
+            problem = None if self._invariant is None else self._invariant(machine)
+        if problem:
             self._report("invariant", f"after {command_text}: {problem}", after=this_call)
         self.steps.append(Step(context.index, context.ordinal, body, compact_result(result), state))
         if error is not None:

@@ -12,6 +12,7 @@ from typing import Final
 
 from raftlog.checks.audit import Defect
 from raftlog.checks.command_log import CommandLog
+from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, warn_stopped_early
 from raftlog.checks.division import DivisionWarning, find_division_problem
 from raftlog.checks.generate.calls import CallGenerator
@@ -81,6 +82,9 @@ def check_machine(
     their arguments may be the reason. A class gets the same generated calls on every computer; if a time limit
     skips some, an `IncompleteCheckWarning` says so.
 
+    `print`, `logging` and `breakpoint()` act once for each command, not in every replica. Of generated commands, only
+    the output of the shrunk log, or else of the last log, is shown.
+
     Args:
         machine: the class to check. The fresh processes import it by its module's name, so a script needs an
             `if __name__ == "__main__":` guard, and a class inside a function needs `hash_seeds=()`.
@@ -110,42 +114,51 @@ def check_machine(
         )
     if times and len(times) != len(commands or ()):
         raise ValueError(f"{len(times)} times for {len(commands or ())} commands: give one for each")
-    check_restorable(machine)
-    slow_micros = None if slow is None else round(slow * 1e6)
-    generated: list[GeneratedLog] = []
-    with Replicas(
-        machine, queries, hash_seeds, faults=faults, invariant=invariant, slow=slow_micros
-    ) as replicas:
-        try:
-            defect, reproduction = _check(replicas, commands, times, generated)
-        except CannotImport as reason:
-            raise CheckFailed(str(reason)) from None
-    if replicas.slowest[0] >= SLOW:
-        took, name = replicas.slowest
-        text = (
-            f"{name} computed for {took / 1e6:.2g} s, and all calls of a cluster would wait for that: do less at once,"
-            " or spread the work over several commands"
-        )
-        warnings.warn(text, SlowCommandWarning, stacklevel=2)
-    if defect is not None:
-        raise CheckFailed(defect.problem + reproduction) from defect.cause
-    if declares_division(machine):
-        logs = [each.log for each in generated] if commands is None else [CommandLog(commands, times)]
-        division_warnings: set[str] = set()
-        if division_problem := find_division_problem(
-            machine, logs, queries, on_warning=division_warnings.add
-        ):
-            raise CheckFailed(division_problem)
-        for text in sorted(division_warnings):
-            warnings.warn(text, DivisionWarning, stacklevel=2)
-    # The class is deterministic. Finally, look for a command that gets slower as the state grows.
-    growth_problem = ""
-    if commands is None and issubclass(machine, Machine):
-        growth_problem = find_growing_sort(machine, on_stop=replicas.stopped_early.append)
-    if growth_problem:
-        if slow is not None:
-            raise CheckFailed(growth_problem)
-        warnings.warn(growth_problem, SlowCommandWarning, stacklevel=2)
+    with debug_session():
+        check_restorable(machine)
+        slow_micros = None if slow is None else round(slow * 1e6)
+        generated: list[GeneratedLog] = []
+        with Replicas(
+            machine,
+            queries,
+            hash_seeds,
+            faults=faults,
+            invariant=invariant,
+            slow=slow_micros,
+            is_observed=True,
+        ) as replicas:
+            try:
+                defect, reproduction = _check(replicas, commands, times, generated)
+            except CannotImport as reason:
+                raise CheckFailed(str(reason)) from None
+        shown_log = "the last generated log" if defect is None else "the shrunk log"
+        show_output(replicas.output, f"in {shown_log if commands is None else 'the given commands'}")
+        if replicas.slowest[0] >= SLOW:
+            took, name = replicas.slowest
+            text = (
+                f"{name} computed for {took / 1e6:.2g} s, and all calls of a cluster would wait for that:"
+                " do less at once, or spread the work over several commands"
+            )
+            warnings.warn(text, SlowCommandWarning, stacklevel=2)
+        if defect is not None:
+            raise CheckFailed(defect.problem + reproduction) from defect.cause
+        if declares_division(machine):
+            logs = [each.log for each in generated] if commands is None else [CommandLog(commands, times)]
+            division_warnings: set[str] = set()
+            if division_problem := find_division_problem(
+                machine, logs, queries, on_warning=division_warnings.add
+            ):
+                raise CheckFailed(division_problem)
+            for text in sorted(division_warnings):
+                warnings.warn(text, DivisionWarning, stacklevel=2)
+        # The class is deterministic. Finally, look for a command that gets slower as the state grows.
+        growth_problem = ""
+        if commands is None and issubclass(machine, Machine):
+            growth_problem = find_growing_sort(machine, on_stop=replicas.stopped_early.append)
+        if growth_problem:
+            if slow is not None:
+                raise CheckFailed(growth_problem)
+            warnings.warn(growth_problem, SlowCommandWarning, stacklevel=2)
     warn_stopped_early(replicas.stopped_early)
 
 

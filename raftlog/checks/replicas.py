@@ -5,7 +5,7 @@ The checks are an `Audit`, the search for unordered SQL, `check_session_ends`, a
 
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self
@@ -13,6 +13,7 @@ from typing import Any, Final, Self
 from raftlog.checks.audit import Audit, Defect
 from raftlog.checks.call_source import call_source
 from raftlog.checks.command_log import CommandLog, TimedLog, entry_of
+from raftlog.checks.debugging import observed, observed_run
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.detectors.side_effects import EffectDetector
 from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, CommandTimeout, run_limited
@@ -61,10 +62,12 @@ class Replicas:
         invariant: Invariant | None = None,
         slow: Micros | None = None,
         longest: float = TIMEOUT_SECONDS,
+        is_observed: bool = False,
     ) -> None:
         """Store the options of `check_machine`.
 
-        A command is a defect above `slow` microseconds, and is interrupted after `longest` seconds.
+        A command is a defect above `slow` microseconds, and is interrupted after `longest` seconds. If
+        `is_observed`, the first replica of each `check` may print, log and stop at breakpoints.
         """
         self.machine = machine
         self.queries = list(queries)
@@ -75,6 +78,9 @@ class Replicas:
         """The processor time and name of the slowest command."""
         self.stopped_early: list[str] = []
         """A description of each time limit that cut a check short."""
+        self.output = ""
+        """What the state machine printed in the most recent `check`."""
+        self._is_observed = is_observed
         self._more_queries: list[bytes] = []
         self._hash_seeds = hash_seeds
         self._faults = faults
@@ -115,7 +121,9 @@ class Replicas:
         """
         self._more_queries = list(queries)
         self._reproduce = self._audit
-        defect, audit, timed = self._run(log)
+        with observed_run() if self._is_observed else nullcontext() as run:
+            defect, audit, timed = self._run(log)
+        self.output = "" if run is None else run.output
         self.slowest = max(self.slowest, audit.slowest)
         for process in self._ready_processes() if defect is None else ():
             if (defect := self._compare(process, timed, audit)) is not None:
@@ -297,10 +305,13 @@ class _SessionEnder:
         call_text, detector = f"{machine.name}.session_ended, for {client_text}", EffectDetector()
         statements: list[TracedStatement] = []
         try:
-            statements = trace_statements(
-                machine,
-                lambda: run_limited(lambda: detector.run(lambda: machine.session_ended(session, context))),
-            )
+            with observed():
+                statements = trace_statements(
+                    machine,
+                    lambda: run_limited(
+                        lambda: detector.run(lambda: machine.session_ended(session, context))
+                    ),
+                )
         except Exception as error:  # noqa: BLE001 - a node only logs it, and the rest is never released
             if not detector.effect:
                 self._has_faulted = True

@@ -17,6 +17,7 @@ from typing import Self
 import msgspec
 
 from raftlog.checks.audit import Audit, Defect, place_in_log
+from raftlog.checks.debugging import skip_breakpoint
 from raftlog.checks.detectors.divergence import first_divergence
 from raftlog.checks.detectors.environment import VARIATIONS, other_zone, run_in
 from raftlog.checks.detectors.import_time_reads import (
@@ -360,6 +361,7 @@ def _default_of_command(machine: type[StateMachine], imported: Sequence[Imported
 def main() -> None:
     """Run the subprocess: import the state machine, then serve replay requests until the parent disconnects."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the caller, which ends this process
+    sys.breakpointhook = skip_breakpoint
     caller = ParentProcess()
     machine = caller.receive(Importable)
     if machine is None:

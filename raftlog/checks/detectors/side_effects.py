@@ -26,6 +26,8 @@ from collections.abc import Callable, Iterator
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
+from raftlog.checks import debugging
+
 LOCALE_ADVICE: Final = (
     "every node has its own locale: set one by name, or format the text without it, as in f'{amount:,.2f}'"
 )
@@ -234,8 +236,8 @@ def _effect_of_module_function(module: str, name: str, caller: FrameType) -> tup
             return "uuid.uuid1()", CLOCK_ADVICE
         case "io" | "_io" if name in ("open", "open_code"):
             return "open()", _IO_ADVICE
-        case "builtins" if name in ("print", "input"):
-            return f"{name}()", _IO_ADVICE
+        case "builtins" if name == "input":
+            return "input()", _IO_ADVICE
         case "_thread" if name in ("start_new_thread", "start_joinable_thread"):
             return "a thread", _IO_ADVICE
         # Only in user code, because reprlib calls get_ident harmlessly.
@@ -306,9 +308,9 @@ def _argument_count(caller: FrameType) -> int | None:
 
 
 def _is_exempt(frame: FrameType | None) -> bool:
-    """Return whether an `EXEMPT_PACKAGES` package is on the stack between a frame and the detector."""
+    """Return whether `debugging` or an `EXEMPT_PACKAGES` package is on the stack between a frame and the detector."""
     while frame is not None and frame.f_code is not EffectDetector.run.__code__:
-        if package_of(frame) in EXEMPT_PACKAGES:
+        if package_of(frame) in EXEMPT_PACKAGES or _module(frame) == debugging.__name__:
             return True
         frame = frame.f_back
     return False

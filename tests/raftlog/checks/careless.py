@@ -219,7 +219,7 @@ DEEDS: dict[str, Callable[[], object]] = {
     "chance": lambda: random.choice("ab"),  # noqa: TID251
     "uuid": uuid.uuid4,
     "file": lambda: _noted("x"),
-    "print": lambda: print("x"),  # noqa: T201
+    "input": lambda: input("x"),
     "environment": lambda: os.environ.get("HOME"),
     "thread": lambda: threading.Thread(target=_noted).start(),
     "process": lambda: subprocess.run(["true"]),  # noqa: PLW1510
