@@ -17,8 +17,10 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from jepsen_like import faults
+    from jepsen_like.injection.missed_faults import FaultMissedWarning
     from jepsen_like.injection.timeline import Timeline
     from jepsen_like.injection.traffic import FaultMissed
+    from jepsen_like.injection.unseen_exceptions import UnseenExceptionWarning
     from jepsen_like.real.async_cluster import AsyncApplication, AsyncFault, AsyncRaftCluster
     from jepsen_like.real.handles import ActiveFault, Application, Chaos
     from jepsen_like.real.raft_cluster import RaftCluster
@@ -38,6 +40,7 @@ __all__ = [
     "Chaos",
     "Failure",
     "FaultMissed",
+    "FaultMissedWarning",
     "HostFailed",
     "Operation",
     "RaftCluster",
@@ -49,6 +52,7 @@ __all__ = [
     "SimulationFailed",
     "SimulationInvalid",
     "Timeline",
+    "UnseenExceptionWarning",
     "faults",
     "simulate",
 ]
@@ -62,6 +66,7 @@ _MODULES = {
     "Chaos": "jepsen_like.real.handles",
     "Failure": "jepsen_like.user.outcome",
     "FaultMissed": "jepsen_like.injection.traffic",
+    "FaultMissedWarning": "jepsen_like.injection.missed_faults",
     "HostFailed": "jepsen_like.real.system",
     "Operation": "jepsen_like.user.client",
     "RaftCluster": "jepsen_like.real.raft_cluster",
@@ -73,6 +78,7 @@ _MODULES = {
     "SimulationFailed": "jepsen_like.user.outcome",
     "SimulationInvalid": "jepsen_like.user.outcome",
     "Timeline": "jepsen_like.injection.timeline",
+    "UnseenExceptionWarning": "jepsen_like.injection.unseen_exceptions",
     "simulate": "jepsen_like.user.simulate",
 }
 

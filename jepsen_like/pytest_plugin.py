@@ -5,8 +5,10 @@ real processes. Every pytest run in the environment loads this module, so the re
 lazily.
 """
 
+import importlib
 import inspect
 import os
+import sys
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from functools import partial
@@ -26,10 +28,13 @@ SIMULATE = (
     " run this async test on a simulated cluster, once per seed (jepsen_like)"
 )
 RAFT_CLUSTER = (
-    "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, shards=0, replicas=0, disk='local', scope='function'):"
+    "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, shards=0, replicas=0, disk='local', tls=False,"
+    " roles=None, scope='function'):"
     " options of the fixture `raft_cluster`, a cluster of real processes; disk='volatile': killed nodes lose unsynced"
     " writes; scope='module' or 'session': tests with the same options share it (jepsen_like)"
 )
+_HAS_TERMINAL = os.isatty(0)
+"""Whether a debugger could read from a terminal. Pytest loads this module before it redirects standard input."""
 _SHARED_BY_SCOPE = {"module": "_module_raft_clusters", "session": "shared_raft_cluster"}
 _shared: "list[SharedClusters]" = []
 """The shared clusters whose fixture scope is currently active."""
@@ -59,7 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marks, and export the seed options to the environment, where direct calls of `simulate` see them."""
+    """Register the marks, and export settings to the environment, where direct calls of `simulate` see them."""
     config.addinivalue_line("markers", SIMULATE)
     config.addinivalue_line("markers", RAFT_CLUSTER)
     seed, max_seeds = config.getoption("--simulate-seed"), config.getoption("--simulate-seeds")
@@ -69,10 +74,17 @@ def pytest_configure(config: pytest.Config) -> None:
         ("JEPSEN_LIKE_SEED", seed),
         ("JEPSEN_LIKE_SEEDS", max_seeds),
         ("JEPSEN_LIKE_CHAOS_SEED", config.getoption("--chaos-seed")),
+        ("RAFTLOG_TERMINAL_PID", os.getpid() if _HAS_TERMINAL else None),  # see `raftlog.checks.debugging`
     ):
         if value is not None:
             os.environ[name] = str(value)
             config.add_cleanup(partial(_unset_env, name))
+
+
+def pytest_collection_finish() -> None:
+    """Let the support for coverage.py record the working directory, before a test can change it."""
+    if "coverage" in sys.modules:
+        importlib.import_module("jepsen_like.util.coverage_support")
 
 
 def _unset_env(name: str) -> None:
@@ -101,12 +113,13 @@ def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[Ra
         @pytest.mark.raft_cluster(machine=Counter, nodes=5)
         def test_counter(raft_cluster): ...
     """
-    from jepsen_like.real.raft_cluster import raft_cluster
+    from jepsen_like.real.raft_cluster import check_options, raft_cluster
 
     mark = request.node.get_closest_marker("raft_cluster")
     if mark is not None and mark.args:
         pytest.fail("the mark raft_cluster takes its options by name, as in machine=Counter", pytrace=False)
     options = dict(mark.kwargs if mark is not None else {})
+    check_options(options, "scope")
     scope = options.pop("scope", "function")
     if scope == "function":
         with raft_cluster(tmp_path / "raft_cluster", **options) as real_cluster:
@@ -167,6 +180,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         from jepsen_like.real.outside_calls import note_originals
 
         note_originals(mark.kwargs["outside"])
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_teardown() -> None:
+    """Report what went unnoticed on the shared clusters during a test. Other clusters do that when they stop."""
+    __tracebackhide__ = True
+    for clusters in _shared:
+        clusters.report()
 
 
 @pytest.hookimpl(hookwrapper=True)  # the newer `wrapper` breaks every pytest that comes with pluggy 1.0

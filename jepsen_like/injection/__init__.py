@@ -6,5 +6,8 @@
 - `timeline`: the record of faults and calls that a failed test shows.
 - `traffic`: decides which calls of an application are lost, in any protocol.
 - `call_stream`: applies those decisions to the frames of raftlog's own protocol.
+- `call_names`, `missed_faults`: find the faults that cannot fire, and those that have not.
+- `unseen_exceptions`: collects the exceptions that reach no caller.
+- `time_advance`: moves a cluster's time forward.
 - `inside_node`: the faults that act on a node's memory.
 """

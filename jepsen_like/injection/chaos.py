@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from jepsen_like.faults import LEADER, FixtureFault
 from jepsen_like.injection.methods import Duration, FaultValues, micros
+from jepsen_like.util.suggestions import did_you_mean
 from raftlog.util.clock import SystemClock
 
 SEED_VARIABLE = "JEPSEN_LIKE_CHAOS_SEED"
@@ -51,7 +52,9 @@ class ChaosSchedule:
         ]
         for kind in self._kinds:
             if kind not in KINDS:
-                raise ValueError(f"chaos has no fault {kind!r}, only {', '.join(KINDS)}")
+                raise ValueError(
+                    f"chaos has no fault {kind!r}{did_you_mean(kind, KINDS)}, only {', '.join(KINDS)}"
+                )
             if kind in _APPLICATION_KINDS and not applications:
                 raise ValueError(f"{kind} needs an application: call `application()` before `chaos`")
 

@@ -28,7 +28,7 @@ def resolved(
     """Return the faults with each name replaced, and with the other `nodes` opposite a partition's only side.
 
     Raises:
-        ValueError: the faults name only links from a node to itself.
+        ValueError: the faults name only links from a node to itself, or a partition has no second side.
     """
     found: list[FixtureFault] = []
     for fault in faults:
@@ -44,9 +44,21 @@ def resolved(
                 found.append(replace(fault, targets=tuple(node for node in fault.targets if node != origin)))
             case _:
                 found.append(fault)
+    for fault in found:
+        if isinstance(fault, Partition):
+            check_sides(fault)
     if not found:
         raise ValueError("a node has no link to itself: name two different nodes")
     return list(dict.fromkeys(found))
+
+
+def check_sides(partition: Partition) -> None:
+    """Raise ValueError if a partition cuts no link, because it has no second side."""
+    if sum(map(bool, partition.sides)) < 2:
+        raise ValueError(
+            f"a partition needs a node on each of two sides, such as ['n1'] and ['n2', 'n3'], "
+            f"not {list(partition.sides)}"
+        )
 
 
 def _flattened(value: object) -> Iterator[str]:

@@ -7,9 +7,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeAlias
 
-from jepsen_like.faults import ExpireSessions, LoseRequest, LoseResponse
+from jepsen_like.faults import ExpireSessions, FixtureFault, LoseRequest, LoseResponse
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.timeline import Timeline, TimelineEvent
+from jepsen_like.util.suggestions import did_you_mean
 from raftlog import CallUnknown, Client, decode_result, encode_call
 from raftlog.core.ids import GroupId
 from raftlog.machine.sessions import Sessions
@@ -25,7 +26,18 @@ _MAX_LISTED_CALLS = 8
 
 
 class FaultMissed(AssertionError):
-    """A fault that was to lose a call has ended without a matching call, so the test has proved nothing."""
+    """A fault that was to lose a call has found no matching call, or never can, so the test has proved nothing."""
+
+
+def call_of(fault: FixtureFault) -> str:
+    """Return the call that a fault names, or "" if it names none."""
+    match fault:
+        case LoseRequest() | LoseResponse():
+            return fault.call
+        case ExpireSessions():
+            return fault.during
+        case _:
+            return ""
 
 
 @dataclass(slots=True)
@@ -49,9 +61,9 @@ class Loss:
 
     def __init__(self, fault: LoseRequest | LoseResponse | ExpireSessions) -> None:
         self.fault = fault
-        self.call, self.left = (
-            (fault.during, 1) if isinstance(fault, ExpireSessions) else (fault.call, fault.times)
-        )
+        self.call = call_of(fault)
+        self.left = 1 if isinstance(fault, ExpireSessions) else fault.times
+        self._has_raised = False
         self.struck = asyncio.Event()
         self.seen: dict[str, None] = {}
         """The first few different calls since the fault was armed."""
@@ -71,11 +83,21 @@ class Loss:
         self.raise_if_missed()
 
     def raise_if_missed(self) -> None:
-        if self.struck.is_set():
-            return
+        if not self.struck.is_set():
+            self._has_raised = True
+            raise FaultMissed(f"could not {short_fault_text(self.fault)}: {self._reason}")
+
+    def why_missed(self) -> str:
+        """Return why no call was lost, or "" if a call was lost or `FaultMissed` was raised."""
+        return "" if self.struck.is_set() or self._has_raised else self._reason
+
+    @property
+    def _reason(self) -> str:
+        if not self.seen:
+            return NO_CALL
         verb = "was sent" if isinstance(self.fault, LoseRequest) else "has run"
-        reason = f"no such call {verb}; its calls were {', '.join(self.seen)}" if self.seen else NO_CALL
-        raise FaultMissed(f"could not {short_fault_text(self.fault)}: {reason}")
+        suggestion = "" if self.call in self.seen else did_you_mean(self.call, self.seen)
+        return f"no such call {verb}{suggestion}; its calls were {', '.join(self.seen)}"
 
 
 class ApplicationTraffic:
@@ -97,6 +119,7 @@ class ApplicationTraffic:
         self.queries = set[str]()
         """The names of the cluster's queries, for protocols in which a query looks like a command."""
         self.executed_calls = 0
+        self._lost_faults: list[str] = []
 
     def arm(self, fault: LoseRequest | LoseResponse | ExpireSessions) -> Loss:
         if isinstance(fault, ExpireSessions) and self.sessions:
@@ -127,7 +150,15 @@ class ApplicationTraffic:
         self.executed_calls += has_run
         is_lost = has_run and self._is_lost(request, is_response=True)
         self._timeline.end_call(request.event, f"{outcome}, response lost" if is_lost else outcome)
+        if is_lost and outcome.startswith("fault"):
+            call = request.names[0] + request.arguments
+            self._lost_faults.append(f"the lost response to {self.name}'s {call} was a {outcome}")
         return not is_lost
+
+    def pop_lost_faults(self) -> list[str]:
+        """Return and forget a description of each lost response that reported an undeclared exception."""
+        faults, self._lost_faults = self._lost_faults, []
+        return faults
 
     def _is_lost(self, request: Request, *, is_response: bool) -> bool:
         lost_commands = self._lost_responses if is_response else self._lost_requests

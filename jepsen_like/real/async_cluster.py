@@ -24,7 +24,10 @@ class AsyncFault:
 
     def __init__(self, handles: Handles, faults: Sequence[FixtureFault]) -> None:
         self._handles = handles
-        self._begun = handles.submit(handles.controller.begin(faults))
+        self._begun = handles.begin(faults)
+        self._was_awaited = False
+        if faults:
+            handles.watch.add(faults[0], self._why_not_begun)
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -53,19 +56,24 @@ class AsyncFault:
         """Wait until a call is lost, like `ActiveFault.wait`."""
         await asyncio.to_thread((await self._active()).wait, timeout)
 
+    def _why_not_begun(self) -> str:
+        error = None if self._was_awaited or not self._begun.done() else self._begun.exception()
+        return "" if error is None else f"nothing awaited it, and it has failed: {error}"
+
     async def _active(self) -> ActiveFault:
+        self._was_awaited = True
         # A fault that was cancelled halfway could not be healed.
         return ActiveFault(self._handles, await asyncio.shield(asyncio.wrap_future(self._begun)))
 
 
 class _AsyncEndpoints(Endpoints):
     def __init__(self, blocking: RaftCluster | Application) -> None:
-        super().__init__(blocking._cluster, blocking._routes)
+        super().__init__(blocking._cluster, blocking._routes, blocking._client_name)
         self._handles = blocking._handles
 
     def client(self, **options: Any) -> Client:
         """Return a `raftlog.Client` for `addresses`, created with these options, for `async with`."""
-        return Client(self.addresses, **options)
+        return Client(self.addresses, **self._client_options(options))
 
     def _inject(self, *faults: FixtureFault) -> AsyncFault:
         return AsyncFault(self._handles, faults)
@@ -112,6 +120,9 @@ class AsyncRaftCluster(_AsyncEndpoints, ClusterFaults[AsyncFault]):
 
     async def deploy(self, to: Given | None = None, *, accept_code: str = "results") -> None:
         await asyncio.to_thread(self.blocking.deploy, to, accept_code=accept_code)
+
+    async def advance_time(self, by: Duration) -> None:
+        await asyncio.to_thread(self.blocking.advance_time, by)
 
     async def remove_node(self, node: str) -> str:
         return await asyncio.to_thread(self.blocking.remove_node, node)

@@ -2,7 +2,8 @@
 
 The runner passes a `Setting` as the only command-line argument. The runner then writes `Begin` and `End` messages
 as JSON lines to the node's standard input, and reads `Done` responses from its standard output. The messages carry
-the faults that must be injected inside the process: disk faults, clock faults and failpoints.
+the faults that must be injected inside the process: disk faults, clock faults and failpoints. Other messages advance
+the node's time, and save its coverage data.
 """
 
 from typing import TypeAlias
@@ -20,6 +21,9 @@ from jepsen_like.faults import (
     RejectSubscribers,
     WallJump,
 )
+from jepsen_like.injection.time_advance import NodeTimes
+from jepsen_like.util.coverage_support import CoverageSetting
+from raftlog.core.ids import GroupId, Micros
 
 DIRECT_PORT = 7002
 """The direct port of a node in its own network namespace. Nodes on loopback take free ports."""
@@ -56,11 +60,28 @@ class End(ControlMessage, frozen=True, kw_only=True):
     fault: ProcessFault | None = None
 
 
+class ReachTimes(ControlMessage, frozen=True, kw_only=True):
+    """A request to run `reach_times`, whose result is `Done.times`."""
+
+    targets: dict[GroupId, Micros]
+
+
+class SetTimeOffset(ControlMessage, frozen=True, kw_only=True):
+    """A request to adopt a new `Setting.time_offset`."""
+
+    offset: Micros
+
+
+class SaveCoverage(ControlMessage, frozen=True, kw_only=True):
+    """A request to save the coverage data so far."""
+
+
 class Done(msgspec.Struct, frozen=True):
     """A node's response to the control message with this `number`. `problem` is empty on success."""
 
     number: int
     problem: str = ""
+    times: NodeTimes = {}
 
 
 class Setting(msgspec.Struct, frozen=True, kw_only=True):
@@ -96,5 +117,12 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     outside: tuple[str, ...] = ()
     """The names of the functions whose calls go to the test's process, at the socket `outside_socket`."""
     outside_socket: str = ""
+    time_offset: Micros = 0
+    """How far a test has advanced the wall clock."""
+    credentials: str = ""
+    """The folder of the cluster's `Credentials`, or an empty string for no TLS."""
+    exceptions_file: str = ""
+    """The file to which the node appends each `UnseenException` as a line of JSON, or an empty string."""
+    coverage: CoverageSetting | None = None
     broken: str = ""
     """The name of a planted bug from `jepsen_like.real.nodes.broken_builds.NODES`, or an empty string."""

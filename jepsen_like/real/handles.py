@@ -4,17 +4,22 @@ import asyncio
 import warnings
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, Self, TypeVar
+from urllib.parse import urlencode
 
 from jepsen_like.faults import ApplicationFault, FixtureFault, Partition
+from jepsen_like.injection.call_names import CallNames
 from jepsen_like.injection.chaos import SEED_VARIABLE, new_seed
 from jepsen_like.injection.methods import ApplicationFaults, Duration
+from jepsen_like.injection.missed_faults import FaultWatch
 from jepsen_like.injection.targets import named_nodes
 from jepsen_like.injection.traffic import NO_CALL, FaultMissed
 from jepsen_like.real.faults.controller import FaultController, Injection
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.util.seed_options import number_from_environment, rerun_command
-from raftlog import BlockingClient
+from raftlog import BlockingClient, TlsFiles
+from raftlog.server import load_machine
 
 T = TypeVar("T")
 
@@ -27,6 +32,7 @@ class Handles:
         self._loop = loop
         self.seeds: list[int] = []
         """The seeds that were chosen for the current test. The first determines the others."""
+        self.watch = FaultWatch(self._call_names)
 
     def next_seed(self) -> int:
         seed = self.seeds[-1] + 1 if self.seeds else number_from_environment(SEED_VARIABLE)
@@ -42,7 +48,34 @@ class Handles:
             raise FaultMissed(f"could not {fault}: {NO_CALL}")
 
     def inject(self, faults: Sequence[FixtureFault]) -> "ActiveFault":
-        return ActiveFault(self, self.submit(self.controller.begin(faults)).result())
+        return ActiveFault(self, self.begin(faults).result())
+
+    def begin(self, faults: Sequence[FixtureFault]) -> Future[Injection]:
+        """Begin a test's faults, and watch whether they fire. Raises `FaultMissed` if they never can."""
+        if faults:
+            self.watch.check_possible(faults[0])
+        begun = self.submit(self.controller.begin(faults))
+        if faults and isinstance(faults[0], ApplicationFault):
+            self.watch.add(faults[0], partial(self._why_missed, faults[0].application, begun))
+        return begun
+
+    def _why_missed(self, application: str, begun: Future[Injection]) -> str:
+        if not begun.done() or begun.exception() is not None or (injection := begun.result()).is_checked:
+            return ""
+        if injection.loss is not None:
+            return injection.loss.why_missed()
+        return "" if self.controller.applications[application].was_used else NO_CALL
+
+    def _call_names(self) -> CallNames:
+        cluster = self.controller.cluster
+        requests: list[str] = []
+        if cluster.front_end:
+            from statemachines.topics.kafka.apis import APIS  # most tests need no Kafka
+
+            requests = [*(api.name for api in APIS.values()), "Produce without a response"]
+        return CallNames(
+            map(load_machine, cluster.machines.values()), has_http=bool(cluster.http_urls), requests=requests
+        )
 
 
 class ActiveFault(tuple[Any, ...]):
@@ -73,6 +106,7 @@ class ActiveFault(tuple[Any, ...]):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """End the fault. Raises `FaultMissed` if the fault was to lose a call, and the block made no such call."""
         self.end()
+        self._injection.is_checked = kind is None
         if kind is None and self._injection.loss is not None:
             self._injection.loss.raise_if_missed()
         if kind is None and isinstance(fault := self._injection.faults[0], ApplicationFault):
@@ -140,8 +174,12 @@ class Chaos:
 class Endpoints:
     """The addresses at which a program reaches the nodes, in the order of the nodes' names."""
 
-    def __init__(self, cluster: ProcessCluster, routes: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, cluster: ProcessCluster, routes: Mapping[str, str] | None = None, client_name: str = ""
+    ) -> None:
+        """`client_name` selects the default certificate, if the cluster has a client of that name."""
         self._cluster = cluster
+        self._client_name = client_name
         self._routes = routes or {}
 
     @property
@@ -152,18 +190,45 @@ class Endpoints:
     @property
     def url(self) -> str:
         """The SQLAlchemy URL of a cluster that runs `sql`. Append `&machine=NAME` to choose a database."""
-        return "raftlog:///?" + "&".join(f"host={address}" for address in self.addresses)
+        options = [f"host={address}" for address in self.addresses]
+        if self._cluster.credentials is not None:
+            tls = self.tls()
+            options.append(urlencode({"ca": tls.ca, "cert": tls.cert, "key": tls.key}))
+        return "raftlog:///?" + "&".join(options)
 
     @property
     def http_urls(self) -> tuple[str, ...]:
         """The URL of each node's HTTP port, such as `http://127.0.0.1:8001`. Empty without the option `http=True`."""
         addresses = self._routed([host.setting.http for host in self._cluster.hosts.values()])
-        return tuple(f"http://{address}" for address in addresses)
+        scheme = "http" if self._cluster.credentials is None else "https"
+        return tuple(f"{scheme}://{address}" for address in addresses)
 
     @property
     def front_ends(self) -> tuple[str, ...]:
         """The address of each node's TCP front end, such as Kafka's. Empty if no state machine has a front end."""
         return self._routed([host.setting.front_end for host in self._cluster.hosts.values()])
+
+    def tls(self, name: str = "") -> TlsFiles:
+        """Return the certificate of a client that the option `roles` names.
+
+        The default is the certificate that `client` and `url` use: an administrator's, except that an application
+        whose name is in `roles` has its own.
+
+        Raises:
+            ValueError: the cluster has no TLS, or no client of this name.
+
+        Example:
+            client = raft_cluster.client(tls=raft_cluster.tls("report"))
+            urlopen(raft_cluster.http_urls[0] + "/status", context=raft_cluster.tls("report").client_context())
+        """
+        if (credentials := self._cluster.credentials) is None:
+            raise ValueError("the cluster has no TLS: pass the option tls=True, or roles")
+        return credentials.client(
+            name or (self._client_name if self._client_name in credentials.clients else "")
+        )
+
+    def _client_options(self, options: dict[str, Any]) -> dict[str, Any]:
+        return options if self._cluster.credentials is None else {"tls": self.tls()} | options
 
     def _routed(self, addresses: Sequence[str]) -> tuple[str, ...]:
         return tuple(self._routes.get(address, address) for address in addresses if address)
@@ -177,7 +242,7 @@ class BlockingEndpoints(Endpoints):
             with raft_cluster.client() as client:
                 client.call(KeyValue.put, "k", b"v")
         """
-        return BlockingClient(self.addresses, **options)
+        return BlockingClient(self.addresses, **self._client_options(options))
 
 
 class Application(ApplicationFaults[ActiveFault], BlockingEndpoints):
@@ -191,7 +256,9 @@ class Application(ApplicationFaults[ActiveFault], BlockingEndpoints):
 
     def __init__(self, handles: Handles, name: str) -> None:
         controller = handles.controller
-        super().__init__(controller.cluster, handles.submit(controller.application(name)).result().routes)
+        super().__init__(
+            controller.cluster, handles.submit(controller.application(name)).result().routes, name
+        )
         self.name = name
         self._handles = handles
 

@@ -12,7 +12,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -21,17 +21,22 @@ from typing import Any, Literal, TypeAlias, TypeVar
 import msgspec
 
 from jepsen_like.faults import FixtureFault
-from jepsen_like.injection.methods import ClusterFaults, Duration
+from jepsen_like.injection.methods import ClusterFaults, Duration, micros
+from jepsen_like.injection.missed_faults import report_misses
 from jepsen_like.injection.timeline import Timeline
+from jepsen_like.injection.unseen_exceptions import UnseenException, UnseenExceptions, warn_unseen
 from jepsen_like.real.faults.controller import HEAL_SECONDS, FaultController
 from jepsen_like.real.faults.node_names import NodeNames
 from jepsen_like.real.handles import ActiveFault, Application, BlockingEndpoints, Chaos, Handles
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.coordinator import LabCoordinator
+from jepsen_like.real.nodes.credentials import Credentials, Roles
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.outside_calls import serve_outside_calls
 from jepsen_like.real.runs.log_check import differences, read_logs
+from jepsen_like.util.coverage_support import measuring_nodes
+from jepsen_like.util.suggestions import check_option_names, did_you_mean
 from raftlog import StateMachine
 from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import known_handlers
@@ -47,6 +52,9 @@ Side: TypeAlias = str | Sequence[str]
 """One side of a partition: a node name or a list of node names. `leader` names the current leader."""
 Given: TypeAlias = type[StateMachine] | str
 """A state machine, given as its class or as a value for `raftlog serve --machine`."""
+
+_DISKS = ("local", "volatile", "unsynced")
+_EXCEPTIONS_FILE = "unseen-exceptions.jsonl"
 
 
 class NotEqual(AssertionError):
@@ -81,6 +89,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         self._faults = FaultController(cluster, self._names)
         self._handles = Handles(self._faults, loop)
         self._is_split = False
+        self._unseen = UnseenExceptions()
         self.directory = directory
         """The directory that holds each node's data directory (`n1`) and log file (`n1.log`)."""
 
@@ -152,6 +161,23 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         """
         self.timeline.note("deploy new code")
         self._wait(self._faults.deploy(to, accept_code))
+
+    def advance_time(self, by: Duration) -> None:
+        """Move the cluster's time forward, and wait until the timers that become due have fired, each at its time.
+
+        TTLs, leases and idempotency keys age by the same duration, and the nodes' wall clocks stay ahead. Open
+        sessions are renewed, as their clients would have done. Handlers may still be running when the call returns.
+
+        Raises:
+            HostFailed: a state machine had no working leader for two minutes.
+
+        Example:
+            client.call(Seats.reserve, "7a")
+            raft_cluster.advance_time("15min")
+        """
+        duration = micros(by)
+        self.timeline.note(f"advance the time by {by}")
+        self._wait(self._cluster.advance_time(duration))
 
     # -- members
 
@@ -252,16 +278,34 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     def check(self) -> None:
         """Heal the cluster, wait for the handlers and the nodes to catch up, stop the nodes, and compare their logs.
 
-        Call this method last in a test, because all nodes stay down until the next `heal`.
+        Call this method last in a test, because all nodes stay down until the next `heal`. Faults that never
+        fired cause a `FaultMissedWarning`, and exceptions that no caller saw an `UnseenExceptionWarning`.
 
         Raises:
+            FaultMissed: a fault names a call that the cluster does not have.
             HostFailed: the cluster does not heal, a handler has events left after two minutes, or the nodes do not
                 converge within 30 seconds.
             NotEqual: two logs hold different entries at the same committed index.
         """
+        __tracebackhide__ = True
         mismatches = self._wait(self._check())
         if mismatches:
             raise NotEqual("\n".join((*mismatches, f"the logs are in {self.directory}", self.last_words())))
+        self._report()
+
+    def _report(self) -> None:
+        """Report the unseen exceptions and the faults that never fired, each once."""
+        __tracebackhide__ = True
+        outcomes = self._handles.watch.pop_outcomes(has_new_code=self._faults.is_upgraded)
+        with suppress(FileNotFoundError):
+            *lines, _unfinished = (self.directory / _EXCEPTIONS_FILE).read_bytes().split(b"\n")
+            for line in lines:
+                self._unseen.add(msgspec.json.decode(line, type=UnseenException))
+        texts = [exception.text for exception in self._unseen.pop_new()]
+        for proxies in list(self._faults.applications.values()):
+            texts += proxies.traffic.pop_lost_faults()
+        warn_unseen(texts, stacklevel=4)
+        report_misses(outcomes.values())
 
     def last_words(self) -> str:
         """Return the end of each node's log file."""
@@ -312,6 +356,8 @@ def raft_cluster(
     replicas: int | Mapping[str, int] = 0,
     outside: Sequence[str] = (),
     direct: bool = False,
+    tls: bool = False,
+    roles: Roles | None = None,
 ) -> Iterator[RaftCluster]:
     """Start a cluster of node processes for the duration of a `with` block.
 
@@ -329,10 +375,13 @@ def raft_cluster(
         outside: the functions through which handlers reach the outside world, such as `"shop.send_mail"`. The nodes
             send their calls to this process, where the test replaces the functions with `monkeypatch.setattr`.
         direct: whether the nodes offer direct connections to clients.
+        tls: whether the nodes require mutual TLS. The cluster's own clients have an administrator's certificate.
+        roles: the roles of further clients by name, as in `{"report": "read"}`. Implies `tls`. `RaftCluster.tls`
+            returns their certificates.
 
     Raises:
         BadMachine: a state machine cannot be served or sharded. The message says why.
-        ValueError: `shards` or `replicas` is out of range, or has an unknown name.
+        ValueError: an option is out of range, or has an unknown name or value.
         HostFailed: the nodes did not form a cluster within 30 seconds. The message includes the end of their logs.
 
     Example:
@@ -340,6 +389,10 @@ def raft_cluster(
             client.call(KeyValue.put, "k", b"v")
             cluster.kill("leader")
     """
+    if disk not in _DISKS:
+        raise ValueError(f"there is no disk {disk!r}{did_you_mean(disk, _DISKS)}: use 'local' or 'volatile'")
+    if type(nodes) is not int or nodes < 1:
+        raise ValueError(f"nodes={nodes!r}: give the number of nodes, at least 1")
     specs = _specs_by_name([machine] if isinstance(machine, str | type) else machine)
     shards = _counts_by_name("shards", shards, list(specs), MAX_SHARDS)
     replicas = _counts_by_name("replicas", replicas, list(specs), nodes)
@@ -350,7 +403,11 @@ def raft_cluster(
     unplaced = {name: spec for name, spec in specs.items() if name not in placed}
     unplaced = unplaced or _specs_by_name([LabCoordinator])
     seed = SystemClock().entropy() if seed is None else seed
-    with serve_outside_calls(outside) as outside_socket, _event_loop() as loop:
+    with (
+        serve_outside_calls(outside) as outside_socket,
+        measuring_nodes(directory / "coverage") as coverage,
+        _event_loop() as loop,
+    ):
         cluster = ProcessCluster(
             directory,
             next(iter(unplaced.values())),
@@ -363,8 +420,16 @@ def raft_cluster(
         cluster.set_machines(unplaced | specs, placed)
         for host in cluster.hosts.values():
             host.setting = msgspec.structs.replace(
-                host.setting, outside=tuple(outside), outside_socket=outside_socket
+                host.setting,
+                outside=tuple(outside),
+                outside_socket=outside_socket,
+                exceptions_file=str(directory.absolute() / _EXCEPTIONS_FILE),
+                coverage=coverage,
             )
+        if tls or roles is not None:
+            credentials = Credentials(directory.absolute() / "credentials")
+            credentials.create(roles or {})
+            cluster.enable_tls(credentials)
         if http:
             cluster.enable_http()
         _wait(loop, cluster.__aenter__())
@@ -389,6 +454,13 @@ def raft_cluster(
                 _wait(loop, blocking._faults.close())
         finally:
             _wait(loop, cluster.__aexit__(None, None, None))
+    blocking._report()
+
+
+def check_options(options: Mapping[str, object], *further: str) -> None:
+    """Raise TypeError if the name of an option is neither one of `raft_cluster` nor among `further`."""
+    _directory, *names = inspect.signature(raft_cluster).parameters
+    check_option_names(options, [*names, *further], "raft_cluster")
 
 
 def _specs_by_name(machines: Sequence[Given]) -> dict[str, str]:
@@ -480,6 +552,7 @@ class SharedClusters:
 
     def __call__(self, **options: Any) -> RaftCluster:
         """Return the cluster with these `raft_cluster` options, starting the cluster on first use."""
+        check_options(options)
         bound = inspect.signature(raft_cluster).bind(None, **options)
         bound.apply_defaults()
         for arguments, cluster in self._running:
@@ -513,6 +586,12 @@ class SharedClusters:
                 self._running.append((options, cluster))
             cluster.timeline.clear()
             cluster._handles.seeds.clear()
+
+    def report(self) -> None:
+        """Report the unseen exceptions and the missed faults of the test that has just ended."""
+        __tracebackhide__ = True
+        for cluster in self:
+            cluster._report()
 
     def close(self) -> None:
         """Stop all clusters."""

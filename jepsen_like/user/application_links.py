@@ -35,6 +35,11 @@ class ApplicationLinks:
         defaults = {"machine": self._machine, "deadline": self._world.plan.workload.deadline / 1e6}
         return self._client(host, dialer, defaults | options)
 
+    @property
+    def was_used(self) -> bool:
+        """Whether the application has created a client."""
+        return bool(self._dialers)
+
     def unaffected_client(self, group: GroupId) -> Client:
         host = self._new_host()
         return self._client(host, SimDialer(self._world.network, host), {"group": group})

@@ -22,6 +22,7 @@ from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload, with_shard
 from raftlog.checks.audit import Audit
+from raftlog.checks.debugging import observed_run
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.diagnosis.failure_trace import last_calls
 from raftlog.checks.division import dry_run_division
@@ -63,6 +64,10 @@ class CheckedRun:
         """The exception behind the failure, if any."""
         self.is_plain_exception = is_plain_exception
         """Whether the failure is a plain exception from the test or from a node, which no check explained."""
+        self.output = workload.output
+        """What the state machine printed, unless that was shown at once."""
+        self.unseen = [exception.text for exception in workload.unseen.pop_new()]
+        """The exceptions that reached no caller, and did not fail the run."""
         self.timeline = ""
         """The path of the run's HTML timeline, or an empty string if none was written."""
         self.reached = Coverage(stopped_early=list(workload.stopped_early))
@@ -74,6 +79,8 @@ def run_and_check(
     workload: UserWorkload,
     other_process: ReplayProcess | None,
     slow: Micros | None,
+    *,
+    prints_at_once: bool = False,
 ) -> CheckedRun:
     """Run a simulation, then replay its log in this process and in `other_process`.
 
@@ -82,7 +89,9 @@ def run_and_check(
     """
     # Record the module-level and class-level data before the run, to detect commands that change it.
     initial_globals = OutsideData(type(workload.code.machine()))
-    run = simulation.run()
+    with observed_run(is_live=prints_at_once) as observed:
+        run = simulation.run()
+    workload.output = observed.output
     run_error = simulation.world.problem
     run = msgspec.structs.replace(run, acknowledged=workload.acknowledged)
 

@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
-from jepsen_like.faults import LEADER, Crash, FixtureFault, Kill, OneWay, Partition, Pause
+from jepsen_like.faults import LEADER, ApplicationFault, Crash, FixtureFault, Kill, OneWay, Partition, Pause
 from jepsen_like.injection.chaos import ChaosSchedule
-from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Duration
+from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Duration, micros
 from jepsen_like.injection.targets import named_nodes, resolved
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
@@ -24,6 +24,7 @@ from jepsen_like.user.injector import Injector, SimulatedFault, TestNemesis
 from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import check_split
 from jepsen_like.user.user_workload import UserWorkload, machines_of
+from jepsen_like.util.suggestions import did_you_mean
 from raftlog.client import Client
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
@@ -122,6 +123,15 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
     async def sleep(self, seconds: float) -> None:
         """Sleep for `seconds` of virtual time."""
         await asyncio.sleep(seconds)
+
+    async def advance_time(self, by: Duration) -> None:
+        """Move the cluster's time forward, and wait for the timers that become due, like `RaftCluster.advance_time`.
+
+        Unlike `sleep`, the call skips the time in between, so that time counts toward neither `time` nor `limit`.
+        """
+        duration = micros(by)
+        self.timeline.note(f"advance the time by {by}")
+        await self._run.injector.advance_time(duration)
 
     async def leader(self, timeout: float = 60.0, *, shard: int | None = None) -> str:
         """Wait for a leader, and return its name. A sharded state machine needs the number of a `shard`.
@@ -232,6 +242,7 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
             if name not in known:
                 raise ValueError(
                     f"there is no node {name!r} here; there are {', '.join(self.nodes)} and 'leader'"
+                    + did_you_mean(name, [LEADER])
                 )
         if "leader" in nodes:
             self._group(None)  # rejects the name if each shard has its own leader
@@ -269,7 +280,9 @@ class SimulatedApplication(ApplicationFaults[SimulatedFault]):
         return self._links.client(**options)
 
     def _inject(self, *faults: FixtureFault) -> SimulatedFault:
-        return self._injector.inject(*faults)
+        (fault,) = faults
+        assert isinstance(fault, ApplicationFault), f"{fault} is no fault of an application"
+        return self._injector.inject_watched(fault)
 
 
 Body = Callable[[], Awaitable[object]]
@@ -338,7 +351,9 @@ class TestRun(UserSimulation):
         except TimeoutError:
             if limit.expired():
                 raise Violation(
-                    "test", f"the test has not ended after {self.limit:g} virtual seconds"
+                    "test",
+                    f"the test has not ended after {self.limit:g} virtual seconds: raise the mark's option "
+                    "`limit`, as in limit='1h', or skip time with `await cluster.advance_time(...)`",
                 ) from None
             raise
 

@@ -37,7 +37,7 @@ class GeneratedWorkload:
     ) -> None:
         hash_seeds = (1, 2) if another_process else ()
         self._machine = machine
-        self._replicas = Replicas(machine, (), hash_seeds, invariant=invariant)
+        self._replicas = Replicas(machine, (), hash_seeds, invariant=invariant, is_observed=True)
         self._commands: list[bytes] = []
         """The commands of the current seed's logs, none of which raised an undeclared exception there."""
         self._long_loops: set[str] = set()
@@ -51,6 +51,11 @@ class GeneratedWorkload:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._replicas.__exit__(kind, error, trace)
+
+    @property
+    def output(self) -> str:
+        """What the state machine printed in the last log that was checked. After a failure, that log is shrunk."""
+        return self._replicas.output
 
     def warnings(self, coverage: Coverage) -> list[str]:
         """Return warnings about the parts of the state machine that the generated calls never reached."""

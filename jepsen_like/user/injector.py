@@ -9,9 +9,12 @@ from typing import Any, Self, TypeAlias
 from jepsen_like import faults
 from jepsen_like.faults import LEADER, AnyFault, ApplicationFault, FixtureFault
 from jepsen_like.faults.text import short_fault_text
+from jepsen_like.injection.call_names import CallNames
 from jepsen_like.injection.chaos import ChaosSchedule
 from jepsen_like.injection.inside_node import POLL_SECONDS, apply_limits, compact_events
+from jepsen_like.injection.missed_faults import FaultWatch
 from jepsen_like.injection.targets import may_cut_off, named_nodes
+from jepsen_like.injection.time_advance import NodeTimes, Targets, TimeStandsStill, advance_time, reach_times
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.injection.traffic import ApplicationTraffic, Loss
 from jepsen_like.sim.node.clients.callers import addresses
@@ -31,6 +34,7 @@ from raftlog.server import load_machine
 Work: TypeAlias = Callable[[], Coroutine[object, object, object]]
 
 _TIMEOUT: Micros = 120_000_000
+_RESPONSE_TIMEOUT: Micros = 10_000_000
 _OUTAGES = faults.Kill | faults.Crash | faults.Stop
 
 
@@ -123,6 +127,7 @@ class Injector:
         self._workload = workload
         self.timeline = Timeline(world.loop.time)
         self.applications: dict[str, ApplicationLinks] = {}
+        self.watch = FaultWatch(lambda: CallNames([type(workload.code.machine())]))
         self._active: dict[int, SimulatedFault] = {}
         self._steps: list[asyncio.Task[None]] = []
         """The tasks that begin or end a fault."""
@@ -148,6 +153,50 @@ class Injector:
                 handle._undo.append(undo)
                 self._active[id(handle)] = handle
         return handle
+
+    def inject_watched(self, fault: ApplicationFault) -> SimulatedFault:
+        """Begin a test's own fault of an application, and watch whether it fires."""
+        self.watch.check_possible(fault)
+        handle, links = self.inject(fault), self.applications[fault.application]
+        if handle._loss is not None:
+            self.watch.add(fault, handle._loss.why_missed)
+        else:
+            self.watch.add(fault, lambda: "" if links.was_used else "the application has no client")
+        return handle
+
+    async def advance_time(self, by: Micros) -> None:
+        """Advance log time and the wall clocks, and wait for the timers that become due."""
+        world = self._world
+
+        async def ask_nodes(targets: Targets) -> list[NodeTimes]:
+            # Each request runs on its host, where it waits while the host is paused, and ends with the process.
+            results: dict[str, NodeTimes] = {}
+
+            async def ask(host: Host) -> None:
+                results[host.name] = await reach_times(host.node, targets)
+
+            nodes = {host: host.node for host in world.hosts if host.node is not None and host.is_running}
+            for host in nodes:
+                host.run_in_background(partial(ask, host))
+            await world.wait_until(
+                _RESPONSE_TIMEOUT,
+                lambda: all(
+                    host.name in results or host.node is not node or host.pause_faults
+                    for host, node in nodes.items()
+                ),
+                1_000,
+            )
+            return list(results.values())
+
+        async def move_wall_clocks(offset: Micros) -> None:
+            world.advanced += offset
+            for host in world.hosts:
+                host.clock.skew_wall(offset)
+
+        try:
+            await advance_time(by, ask_nodes, move_wall_clocks)
+        except TimeStandsStill as problem:
+            raise Violation("test", str(problem)) from None
 
     def end(self, handle: SimulatedFault) -> None:
         if self._active.pop(id(handle), None) is not None:

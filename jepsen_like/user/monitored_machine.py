@@ -5,6 +5,7 @@ from typing import TypeVar, cast
 
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.probe import PROBE_BODIES
+from raftlog.checks.debugging import observed
 from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, CommandTimeout, run_limited
 from raftlog.checks.detectors.tracing import describe
@@ -39,15 +40,17 @@ class MonitoredMachine(MachineWrapper):
         self._is_state_small = True
         self._effect_detector = EffectDetector()
 
-    def _run(self, work: Callable[[], T]) -> T:
+    def _run(self, work: Callable[[], T], context: Context, ended_session: int = 0) -> T:
         """Run user code with side effect detection and a CPU time limit."""
-        return run_limited(lambda: self._effect_detector.run(work), MAX_CALL_SECONDS)
+        # The log time tells apart the entries of different shards.
+        with observed(lambda: (context.index, context.ordinal, context.log_time, ended_session)):
+            return run_limited(lambda: self._effect_detector.run(work), MAX_CALL_SECONDS)
 
     def apply(self, command: bytes, context: Context) -> Result:
         if command in PROBE_BODIES:
             return PROBE_RESULT
         try:
-            return self._run(lambda: self.inner.apply(command, context))
+            return self._run(lambda: self.inner.apply(command, context), context)
         except BaseException as error:
             self._report_exception(self._describe_command(command, context.index, context.ordinal), error)
             raise
@@ -60,7 +63,7 @@ class MonitoredMachine(MachineWrapper):
             super().apply_run(commands, context, results, end)
             return
         try:
-            self._run(lambda: self.inner.apply_run(commands, context, results, end))
+            self._run(lambda: self.inner.apply_run(commands, context, results, end), context)
         except BaseException as error:
             failed_ordinal = len(results)
             name = self._describe_command(commands[failed_ordinal].body, context.index, failed_ordinal)
@@ -69,7 +72,7 @@ class MonitoredMachine(MachineWrapper):
 
     def session_ended(self, session: int, context: Context) -> bool | None:
         try:
-            return self._run(lambda: self.inner.session_ended(session, context))
+            return self._run(lambda: self.inner.session_ended(session, context), context, session)
         except BaseException as error:
             call_name = f"{self.inner.name}.session_ended (entry {context.index}, command {context.ordinal})"
             self._report_exception(call_name, error)
@@ -106,7 +109,8 @@ class MonitoredMachine(MachineWrapper):
             return PROBE_RESULT
         state_before = self._small_state()
         try:
-            result = run_limited(lambda: self.inner.query(query), MAX_CALL_SECONDS)
+            with observed():
+                result = run_limited(lambda: self.inner.query(query), MAX_CALL_SECONDS)
         except Exception as error:
             name = self.inner.method_of(query)
             if isinstance(error, CommandTimeout):
@@ -166,7 +170,8 @@ def monitored_successor(
         def _succeed(self, old: StateMachine) -> None:
             assert isinstance(old, MonitoredMachine), "every predecessor is monitored"
             try:
-                self.inner._succeed(old.inner)
+                with observed(lambda: machine):
+                    self.inner._succeed(old.inner)
             except Exception as error:
                 self._report_exception(f"{self.inner.name}.migrate", error)
                 raise

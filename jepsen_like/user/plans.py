@@ -1,17 +1,24 @@
 """Generates each seed's plan (settings, network conditions and faults) from the arguments of `simulate`."""
 
+import re
 from collections.abc import Iterator, Sequence
 from random import Random
 from typing import TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import AnyFault, Drain, Failpoint, Fault, FixtureOnly
+from jepsen_like.faults import LEADER, AnyFault, Drain, Failpoint, Fault, FixtureFault, FixtureOnly, Partition
+from jepsen_like.faults import name as fault_name
+from jepsen_like.faults.text import short_fault_text
+from jepsen_like.injection.missed_faults import Miss
+from jepsen_like.injection.targets import check_sides, named_nodes
 from jepsen_like.sim import notation
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Placing, Plan, Snapshotting
 from jepsen_like.sim.plan import Workload as PlannedWorkload
 from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw_fault
 from jepsen_like.sim.swarm.plans import generate_cluster_plan
+from jepsen_like.sim.verdict import Run
+from jepsen_like.util.suggestions import did_you_mean
 from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.core.settings import Settings
@@ -54,6 +61,8 @@ def plan_options(
         raise ValueError(f"clients={clients}: clients must be 1 or more")
     micros = notation.span(span)
     values, names = _values_and_names(faults)
+    for fault in values:
+        _check_targets(fault, nodes)
     if micros < MIN_SPAN and (faults is None or names):
         raise ValueError(f"a span of {span} ends before the first fault: give it 3s or more, or faults=()")
     drains = "drain" in (names or ()) or any(isinstance(fault, Drain) for fault in values)
@@ -62,6 +71,33 @@ def plan_options(
             f"a drain moves shards to a spare node: pass shards, and nodes={DEFAULT_REPLICAS + 1} or more"
         )
     return PlanOptions(nodes, clients, micros, round(deadline * 1e6), names, values, shards)
+
+
+def _check_targets(fault: AnyFault, count: int) -> None:
+    """Raise ValueError if a scheduled fault names an unknown node, or is a partition without a second side."""
+    if isinstance(fault, Partition):
+        check_sides(fault)
+    known = [*(f"n{number}" for number in range(1, count + 1)), LEADER]
+    for name in named_nodes(fault) if isinstance(fault, FixtureFault) else ():
+        if name not in known and not re.fullmatch(r"c\d.*|client-\d+", name):
+            raise ValueError(
+                f"{type(fault).__name__} names no node: there is no {name!r}, only {', '.join(known)}"
+                + did_you_mean(name, [LEADER])
+            )
+
+
+def missed_scheduled_faults(options: PlanOptions, runs: Sequence[Run]) -> list[Miss]:
+    """Return the scheduled faults whose kind no run has carried out."""
+    carried_out = {kind for run in runs for kind in run.faults}
+    return [
+        Miss(
+            f'the fault "{short_fault_text(fault)}" at {fault.at / 1e6:g} s never fired: '
+            "it was impossible at that moment, for example because there was no leader",
+            is_mistake=False,
+        )
+        for fault in options.faults
+        if runs and fault_name(fault) not in carried_out
+    ]
 
 
 def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, ...] | None]:
@@ -79,7 +115,10 @@ def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, 
     if values and names:
         raise ValueError("faults are either names of kinds or values with times, not both")
     if unknown := [name for name in names if not _kinds(name) and name != "drain"]:
-        raise ValueError(f"there is no fault {unknown[0]!r}; there are: {', '.join(KINDS)}, drain")
+        raise ValueError(
+            f"there is no fault {unknown[0]!r}; there are: {', '.join(KINDS)}, drain"
+            + did_you_mean(unknown[0], KINDS)
+        )
     return tuple(sorted(values, key=lambda fault: fault.at)), names
 
 

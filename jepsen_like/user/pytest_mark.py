@@ -1,25 +1,30 @@
 """Runs a test marked `@pytest.mark.simulate` once per seed, on behalf of the pytest plugin."""
 
-from collections import Counter
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 import msgspec
 import pytest
 
+from jepsen_like.injection.missed_faults import Miss, report_misses
+from jepsen_like.injection.unseen_exceptions import warn_unseen
 from jepsen_like.sim import notation
+from jepsen_like.sim.verdict import Run
 from jepsen_like.user.checked_run import CheckedRun, run_and_check
 from jepsen_like.user.cluster import SimulatedCluster, TestRun
 from jepsen_like.user.outcome import Failure, SimulationFailed, replay_line, seeds_are_restricted
-from jepsen_like.user.plans import plan_for, plan_options
+from jepsen_like.user.plans import missed_scheduled_faults, plan_for, plan_options
 from jepsen_like.user.probe import PROBE_BODIES
 from jepsen_like.user.seeds import chosen_seeds
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload
+from jepsen_like.util.suggestions import check_option_names
+from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.serialization import MachineRefused
+from raftlog.testing.determinism_guard import outside
 
 Test = Callable[..., Coroutine[Any, Any, object]]
 
@@ -92,25 +97,38 @@ def run_marked(
         other_process = _other_process(item, machine) if mark.another_process else None
     except (ValueError, MachineRefused) as error:
         raise pytest.fail.Exception(f"{item.name}: {error}", pytrace=False) from None
-    injected_faults: Counter[str] = Counter()
+    runs: list[Run] = []
+    outcomes: dict[object, Miss | None] = {}
+    unseen: list[str] = []
     seeds = chosen_seeds(mark.seeds)
-    for seed in seeds:
-        workload = UserWorkload(code)
-        run = TestRun(plan_for(seed, planned), workload, lambda: test(**arguments), limit)
-        cluster.hand_over(run)
-        try:
-            checked = run_and_check(run, workload, other_process, slow)
-        except BaseException as error:  # for instance pytest's skip and fail
-            error.add_note(_seed_note(seed))
-            raise
-        injected_faults.update(checked.run.faults)
-        if checked.run.outcome != "passed":
-            item.add_report_section("call", "faults and calls", str(run.injector.timeline))
-        _raise_failure(checked, replay_line(seed))
-        warn_stopped_early(checked.reached.stopped_early)
+    with debug_session(outside):
+        for seed in seeds:
+            workload = UserWorkload(code)
+            run = TestRun(plan_for(seed, planned), workload, lambda: test(**arguments), limit)
+            cluster.hand_over(run)
+            try:
+                checked = run_and_check(run, workload, other_process, slow, prints_at_once=not runs)
+            except BaseException as error:  # for instance pytest's skip and fail
+                error.add_note(_seed_note(seed))
+                raise
+            runs.append(checked.run)
+            if checked.run.outcome != "passed":
+                item.add_report_section("call", "faults and calls", str(run.injector.timeline))
+                show_output(checked.output, f"under seed {seed}")
+            _raise_failure(checked, replay_line(seed))
+            warn_stopped_early(checked.reached.stopped_early)
+            unseen = unseen or [f"under seed {seed}, {text}" for text in checked.unseen]
+            # A fault has fired if it has under any seed.
+            has_new_code = bool(workload.entries_of_first_class)
+            for fault, miss in run.injector.watch.pop_outcomes(has_new_code=has_new_code).items():
+                outcomes[fault] = miss and outcomes.get(fault, miss)
+    warn_unseen(unseen)
+    report_misses(
+        [*outcomes.values(), *(() if seeds_are_restricted() else missed_scheduled_faults(planned, runs))]
+    )
     # A test that never saw a requested fault must not pass.
     if not seeds_are_restricted() and (
-        missing := [kind for kind in planned.kinds or () if not injected_faults[kind]]
+        missing := [kind for kind in planned.kinds or () if not any(run.faults.get(kind) for run in runs)]
     ):
         pytest.fail(
             f"no {missing[0]} was carried out under {len(seeds)} seeds, so the test is inconclusive",
@@ -143,6 +161,7 @@ def _mark_options(args: tuple[Any, ...], options: dict[str, Any]) -> MarkOptions
     if args:
         pytest.fail(f"@pytest.mark.simulate takes names and values, such as seeds={args[0]!r}", pytrace=False)
     try:
+        check_option_names(options, MarkOptions.__struct_fields__, "the mark")
         return MarkOptions(**options)
     except TypeError as error:
         raise pytest.fail.Exception(f"@pytest.mark.simulate: {error}", pytrace=False) from None

@@ -17,6 +17,8 @@ from typing import Any
 import msgspec
 
 from jepsen_like.check import Model
+from jepsen_like.injection.missed_faults import report_misses
+from jepsen_like.injection.unseen_exceptions import describe_unseen, warn_unseen
 from jepsen_like.report.timeline import as_html
 from jepsen_like.sim import notation
 from jepsen_like.sim.trace import TraceEvent
@@ -32,13 +34,15 @@ from jepsen_like.user.outcome import (
     replay_line,
     seeds_are_restricted,
 )
-from jepsen_like.user.plans import Faults, PlanOptions, plan_for, plan_options
+from jepsen_like.user.plans import Faults, PlanOptions, missed_scheduled_faults, plan_for, plan_options
 from jepsen_like.user.probe import PROBE_BODIES
 from jepsen_like.user.seeds import GENERATED_LOG_EVENTS, SeedBudget
 from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import Afterwards, Check, Invariant, UserCode, Workload
 from jepsen_like.user.user_workload import UserWorkload
+from jepsen_like.util.coverage_support import current_coverage
 from jepsen_like.util.process_pool import ProcessPool, TaskLost
+from raftlog.checks.debugging import DebugSession, debug_session, observed, observed_run, show_output
 from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.logs import Coverage
@@ -46,6 +50,7 @@ from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
+from raftlog.testing.determinism_guard import outside
 from raftlog.util.worker.fork import Fork
 
 
@@ -104,6 +109,10 @@ def simulate(
       `pytest -W error::raftlog.IncompleteCheckWarning` to make that warning a failure.
     - Shrinking a failure stops after 10 s, and the message then says so.
 
+    `print`, `logging` and `breakpoint()` act once for each command, not on every node. Only the output of the first
+    failed run, or else of the first run that prints, is shown. A handler's exception causes an
+    `UnseenExceptionWarning`.
+
     Args:
         machine: the state machine class, or a function that creates an instance.
         workload: an `async def workload(client, random)` that performs one user action. Every client repeats the
@@ -143,7 +152,8 @@ def simulate(
             calls, whose arguments may be larger than those of real clients. A command close to the limit can pass
             on one host and fail on another.
         another_process: whether to replay every log in a process with a different hash seed.
-        workers: the number of worker processes, which are forks of this process.
+        workers: the number of worker processes, which are forks of this process. Under coverage.py, this process
+            runs all seeds.
         keep_going: whether to run all seeds and report the failures, instead of raising the first failure.
         timeline: a directory for HTML timelines of failed runs.
         progress: whether to show progress on standard error. By default, only if standard error is a terminal.
@@ -168,35 +178,38 @@ def simulate(
     options = plan_options(
         nodes=nodes, clients=clients, span=span, deadline=deadline, faults=faults, shards=shards
     )
-    _check_arguments(machine, workload)
-    generated = None
-    if workload is None:
-        generated = GeneratedWorkload(type(machine()), invariant, another_process=another_process)
-    code = UserCode(
-        machine,
-        workload=workload if generated is None else generated.workload,
-        generates_calls=workload is None,
-        rate=rate,
-        model=model,
-        check=check,
-        record=record,
-        invariant=invariant,
-        afterwards=afterwards,
-        machine_faults=machine_faults,
-        shards=shards,
-        split_to=split_to,
-    )
-    if actions is not None:
-        return _run_actions(code, actions)
-    # Run the seeds lazily, so that `_gather` can stop at the first failure or when the budget is used up.
-    slow_micros = None if slow is None else notation.span(slow) * (10 if generated else 1)
-    folder = None if timeline is None else Path(timeline)
-    budget = SeedBudget(seeds, minutes)
-    replay_process = ReplayProcess(machine, probes=PROBE_BODIES) if another_process else None
-    runner = Runner(code, options, slow_micros, folder, replay_process, generated)
-    results = runner.run(budget) if workers == 1 else run_in_forks(runner, budget, workers)
-    with budget.stop_on_interrupt(), closing(results):
-        report = _gather(results, options, budget, keep_going, _progress(progress, budget), generated)
+    with debug_session(outside) as session:
+        _check_arguments(machine, workload)
+        generated = None
+        if workload is None:
+            generated = GeneratedWorkload(type(machine()), invariant, another_process=another_process)
+        code = UserCode(
+            machine,
+            workload=workload if generated is None else generated.workload,
+            generates_calls=workload is None,
+            rate=rate,
+            model=model,
+            check=check,
+            record=record,
+            invariant=invariant,
+            afterwards=afterwards,
+            machine_faults=machine_faults,
+            shards=shards,
+            split_to=split_to,
+        )
+        if actions is not None:
+            return _run_actions(code, actions)
+        # Run the seeds lazily, so that `_gather` can stop at the first failure or when the budget is used up.
+        slow_micros = None if slow is None else notation.span(slow) * (10 if generated else 1)
+        folder = None if timeline is None else Path(timeline)
+        budget = SeedBudget(seeds, minutes)
+        replay_process = ReplayProcess(machine, probes=PROBE_BODIES) if another_process else None
+        runner = Runner(code, options, slow_micros, folder, replay_process, generated)
+        # What a fork executes would be missing from the measurement of coverage.py.
+        is_sequential = workers == 1 or (workers > 1 and current_coverage() is not None)
+        results = runner.run(budget) if is_sequential else run_in_forks(runner, budget, workers, session)
+        with budget.stop_on_interrupt(), closing(results):
+            report = _gather(results, options, budget, keep_going, _progress(progress, budget), generated)
     if budget.is_interrupted:
         raise KeyboardInterrupt(f"stopped after {report}")
     return report
@@ -212,6 +225,9 @@ class SentRun(msgspec.Struct, frozen=True):
     is_conclusive: bool
     timeline: str = ""
     reached: Coverage = msgspec.field(default_factory=Coverage)
+    output: str = ""
+    unseen: list[str] = []
+    skipped_breakpoints: list[str] = []
     cause: None = None
 
 
@@ -261,6 +277,7 @@ class Runner:
         plan, workload, reached = plan_for(seed, self._options), UserWorkload(self._code), Coverage()
         if self._generated is not None and (failure := self._generated.check(seed, reached)) is not None:
             failed_run, cause = failure
+            workload.output = self._generated.output
             return CheckedRun(failed_run, workload, cause)
         checked = run_and_check(UserSimulation(plan, workload), workload, self._other_process, self._slow)
         checked.reached.add(reached)
@@ -280,7 +297,9 @@ class Runner:
         return str(path)
 
 
-def run_in_forks(runner: Runner, seeds: Iterable[int], workers: int) -> Generator[SentRun, None, None]:
+def run_in_forks(
+    runner: Runner, seeds: Iterable[int], workers: int, session: DebugSession
+) -> Generator[SentRun, None, None]:
     """Run the seeds in `workers` forks, and yield the results in seed order so that the outcome is deterministic.
 
     Raises:
@@ -291,7 +310,15 @@ def run_in_forks(runner: Runner, seeds: Iterable[int], workers: int) -> Generato
 
     def answers(seeds: Iterator[int]) -> Iterator[SentRun]:
         return (
-            SentRun(checked.run, checked.is_conclusive, checked.timeline, checked.reached)
+            SentRun(
+                checked.run,
+                checked.is_conclusive,
+                checked.timeline,
+                checked.reached,
+                checked.output,
+                checked.unseen,
+                list(session.skipped),
+            )
             for checked in runner.run(seeds)
         )
 
@@ -308,6 +335,7 @@ def run_in_forks(runner: Runner, seeds: Iterable[int], workers: int) -> Generato
         for seed, result in pool.run(start()):
             if isinstance(result, TaskLost):
                 raise ForkFailed(f"the process of seed {seed} {result.ended}")
+            session.skipped.update(dict.fromkeys(result.skipped_breakpoints))
             finished.setdefault(seed, []).append(result)  # a list of seeds may repeat one
             while started and finished.get(started[0]):
                 yield finished[started.popleft()].pop()
@@ -316,7 +344,8 @@ def run_in_forks(runner: Runner, seeds: Iterable[int], workers: int) -> Generato
 def _run_actions(code: UserCode, actions: Actions) -> Report:
     """Run a script of actions without a cluster, and report the result as a single run of seed 0."""
     __tracebackhide__ = True
-    result = run_script(code, actions)
+    with observed_run(is_live=True), observed():
+        result = run_script(code, actions)
     violation = result.violation
     run = Run(
         seed=0,
@@ -352,13 +381,21 @@ def _gather(
     runs: list[Run] = []
     failures: list[Failure] = []
     inconclusive_count, reached = 0, Coverage()
+    first_output: tuple[str, str] | None = None
+    unseen: list[str] = []
     for checked in results:
         runs.append(checked.run)
+        output = checked.output, f"under seed {checked.run.seed}"
+        if first_output is None and checked.output:
+            first_output = output
+        unseen = unseen or [f"under seed {checked.run.seed}, {text}" for text in checked.unseen]
         inconclusive_count += not checked.is_conclusive
         reached.add(checked.reached)
         budget.charge(checked.run.events + (GENERATED_LOG_EVENTS if generated else 0))
         show(len(runs))
         if checked.run.outcome == "failed":
+            if not failures:
+                show_output(*output)
             failures.append(Failure(checked.run, replay_line(checked.run.seed), checked.timeline))
             if not keep_going:
                 raise SimulationFailed(failures[0]) from checked.cause
@@ -366,8 +403,16 @@ def _gather(
             break
     warnings = [*budget.warnings(len(runs)), *(generated.warnings(reached) if generated and runs else ())]
     warnings += [f"stopped early: {reason}" for reason in reached.stopped_early]
+    if unseen:
+        warnings.append(describe_unseen(unseen))
     if not failures:
+        if first_output is not None:
+            show_output(*first_output)
         warn_stopped_early(reached.stopped_early, stacklevel=4)
+        if generated is None:  # generated arguments may be to blame
+            warn_unseen(unseen, stacklevel=4)
+        if not (seeds_are_restricted() or budget.is_over):
+            report_misses(missed_scheduled_faults(options, runs))
     if inconclusive_count:
         warnings.append(
             f"{inconclusive_count} histories could not be judged: too long for the model, or the check cannot tell"

@@ -1,10 +1,12 @@
 """`UserSimulation`, a node-tier run of a user's state machine, which may be sharded."""
 
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 
 from msgspec.structs import replace
 
+from jepsen_like.injection.unseen_exceptions import unseen_exception_in
 from jepsen_like.sim.node import Simulation
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.plan import Plan
@@ -32,9 +34,15 @@ class UserSimulation(Simulation):
         self.user_workload = workload
         self.given_plan = plan
         """The plan that repeats the run. In `plan`, the faults are postponed by the time it took to add the shards."""
+        self.world.on_event = self._on_event
         self._is_adding = False
         self._split_requested_at: ObservedNode | None = None
         """The node that is handling a request to begin the split."""
+
+    def _on_event(self, text: str, fields: Mapping[str, object]) -> None:
+        exception = unseen_exception_in(text, fields)
+        if exception is not None and (exception.is_of_handler or not self.user_workload.code.machine_faults):
+            self.user_workload.unseen.add(exception)
 
     async def _start(self) -> None:
         await super()._start()

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from jepsen_like.check import Finding, Model, Verdict, check_linearizable
 from jepsen_like.check.linearizable.checker import Impossible
 from jepsen_like.injection.traffic import ApplicationTraffic
+from jepsen_like.injection.unseen_exceptions import UnseenExceptions
 from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.verdict import Violation
@@ -71,6 +72,9 @@ class UserWorkload:
         """After an upgrade, the number of each group's entries that were committed before it."""
         self.stopped_early: list[str] = []
         """A description of each time limit that cut the run or its checks short."""
+        self.unseen = UnseenExceptions()
+        self.output = ""
+        """What the state machine printed during the run, unless that was shown at once."""
         self.is_conclusive = True
         """False if the history checker ran out of steps or could not decide."""
         self.has_faulted = False

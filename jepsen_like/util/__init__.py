@@ -1,1 +1,1 @@
-"""Helpers for the laboratory's commands: `console` output, `exit_codes`, `html` and a `process_pool`."""
+"""Helpers for the laboratory's commands: `console` output, `exit_codes`, `html`, a `process_pool` and others."""

@@ -11,8 +11,8 @@ import grpc.aio
 
 from jepsen_like.injection.call_stream import CallStreamFilter, rerouted_events
 from jepsen_like.injection.traffic import ApplicationTraffic, Request
-from jepsen_like.real.application.relay import MessageLost, Socket, forward
-from jepsen_like.real.network.proxy import LoopbackServer
+from jepsen_like.real.application.relay import MessageLost, Socket, TlsRelay
+from jepsen_like.real.nodes.credentials import Credentials
 from raftlog.admin.json_calls import method_in_request, outcome_in_reply
 from raftlog.client.cluster_file import LOCALHOST
 from raftlog.transport import direct
@@ -21,6 +21,7 @@ from raftlog.transport.client.grpc_link import SERVICE
 from raftlog.transport.grpc_errors import GRPC_ERRORS, GRPC_FAILURES, set_status
 from raftlog.transport.grpc_options import open_channel, server_options
 from raftlog.transport.limits import TransportLimits
+from raftlog.transport.tls_reload import outgoing_tls
 
 _LIMITS = TransportLimits()
 
@@ -32,11 +33,11 @@ class _Filter(NamedTuple):
     to_client: Callable[[bytes], bytes] = lambda message: message
 
 
-class DirectRelay(LoopbackServer):
+class DirectRelay(TlsRelay):
     """Forwards a direct connection through the filter of the gRPC stream whose ticket the connection presents."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, credentials: Credentials | None) -> None:
+        super().__init__(credentials)
         self.offers: dict[bytes, tuple[int, _Filter]] = {}
         """The node's direct port and the stream's filter, by ticket."""
         self.public_port = 0
@@ -47,7 +48,7 @@ class DirectRelay(LoopbackServer):
             (size,) = direct.LENGTH.unpack(await reader.readexactly(direct.LENGTH.size))
             if (ticket := await reader.readexactly(size)) in self.offers:
                 port, filter = self.offers[ticket]
-                await forward(
+                await self._forward(
                     Socket(reader, writer), Address(LOCALHOST, port), _DirectConversation(ticket, filter)
                 )
 
@@ -86,7 +87,9 @@ class GrpcRelay(grpc.GenericRpcHandler):
         target: str,
         routes: Mapping[str, str],
         direct: DirectRelay,
+        credentials: Credentials | None,
     ) -> None:
+        self._credentials = credentials
         self._traffic = traffic
         self._node = node
         self._target = target
@@ -94,7 +97,11 @@ class GrpcRelay(grpc.GenericRpcHandler):
         self._direct = direct
         self._calls = set[asyncio.Task[Any]]()
         self._server = grpc.aio.server(handlers=[self], options=server_options(_LIMITS))
-        self.address = f"{LOCALHOST}:{self._server.add_insecure_port(f'{LOCALHOST}:0')}"
+        if credentials is None:
+            port = self._server.add_insecure_port(f"{LOCALHOST}:0")
+        else:
+            port = self._server.add_secure_port(f"{LOCALHOST}:0", credentials.node.server_credentials())
+        self.address = f"{LOCALHOST}:{port}"
 
     async def __aenter__(self) -> Self:
         await self._server.start()
@@ -118,7 +125,10 @@ class GrpcRelay(grpc.GenericRpcHandler):
         return grpc.stream_stream_rpc_method_handler(handle)
 
     async def _forward(self, method: str, context: Any) -> None:
-        filter, channel = self._filter_for(method), open_channel(self._target, None, _LIMITS)
+        tls = None
+        if self._credentials is not None:  # the node must see the caller's certificate
+            tls = self._credentials.files_of(context.auth_context()["x509_common_name"][0].decode())
+        filter, channel = self._filter_for(method), open_channel(self._target, outgoing_tls(tls), _LIMITS)
         metadata = tuple((key, value) for key, value in context.invocation_metadata() if key != "user-agent")
         call: Any = channel.stream_stream(method)(metadata=metadata, timeout=context.time_remaining())
         try:

@@ -49,7 +49,8 @@ class HttpConversation:
 
     def _rerouted(self, chunk: bytes) -> bytes:
         for own, proxy in self._routes.items():
-            chunk = chunk.replace(f"Location: http://{own}/".encode(), f"Location: http://{proxy}/".encode())
+            for header in ("Location: http://", "Location: https://"):
+                chunk = chunk.replace(f"{header}{own}/".encode(), f"{header}{proxy}/".encode())
             # Spaces after a JSON string preserve the body's length. A node's port has five digits.
             chunk = chunk.replace(f'{own}"'.encode(), f'{proxy}"'.ljust(len(own) + 1).encode())
         return chunk

@@ -47,7 +47,7 @@ class ApplicationProxies:
 
     async def __aenter__(self) -> Self:
         try:
-            direct = await self._stack.enter_async_context(DirectRelay())
+            direct = await self._stack.enter_async_context(DirectRelay(self._cluster.credentials))
             direct.public_port = Address.parse((await self._open_proxy(direct.address, 0)).address).port
             for host in self._cluster.hosts.values():
                 await self._open_ports(host, direct)
@@ -109,18 +109,23 @@ class ApplicationProxies:
 
     async def _open_ports(self, host: Host, direct: DirectRelay) -> None:
         enter, setting, traffic = self._stack.enter_async_context, host.setting, self.traffic
+        credentials = self._cluster.credentials
         relays = {
             host.address: (
-                await enter(GrpcRelay(traffic, host.name, host.address, self.routes, direct))
+                await enter(GrpcRelay(traffic, host.name, host.address, self.routes, direct, credentials))
             ).address
         }
         if setting.http:
             relays[setting.http] = (
-                await enter(Relay(setting.http, partial(HttpConversation, traffic, host.name, self.routes)))
+                await enter(
+                    Relay(
+                        setting.http, partial(HttpConversation, traffic, host.name, self.routes), credentials
+                    )
+                )
             ).address
         if setting.front_end and self._cluster.front_end == Topics.tcp_front_end:
             kafka = partial(KafkaConversation, traffic, host.name, self.routes)
-            relays[setting.front_end] = (await enter(Relay(setting.front_end, kafka))).address
+            relays[setting.front_end] = (await enter(Relay(setting.front_end, kafka, credentials))).address
         elif setting.front_end:
             relays[setting.front_end] = setting.front_end
         for target, relay in relays.items():

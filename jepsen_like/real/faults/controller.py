@@ -53,6 +53,8 @@ class Injection:
     faults: Sequence[FixtureFault]
     undo: list[Undo] = field(default_factory=list)
     loss: Loss | None = None
+    is_checked: bool = False
+    """Whether the end of a `with` block has checked that the faults fired."""
     ending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __str__(self) -> str:
@@ -277,11 +279,13 @@ class FaultController:
         await proxies.reset()  # the client repeats its command on a new connection
 
     def _client_of(self, group: GroupId) -> Client:
-        return Client(self.cluster.addresses, group=group)
+        return Client(self.cluster.addresses, group=group, tls=self.cluster.tls)
 
     async def _query_names(self) -> set[str]:
         addresses = [host.address for host in self.cluster.members if host.runs and not host.paused]
-        methods = (await list_methods(addresses, tls=None, machine="", timeout=TIMEOUT)).value or ()
+        methods = (
+            await list_methods(addresses, tls=self.cluster.tls, machine="", timeout=TIMEOUT)
+        ).value or ()
         commands = {method["name"] for method in methods if method["kind"] == "command"}
         return {method["name"] for method in methods} - commands
 

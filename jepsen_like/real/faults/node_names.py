@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from jepsen_like.faults import LEADER
 from jepsen_like.real.nodes.cluster import ProcessCluster
+from jepsen_like.util.suggestions import did_you_mean
 from raftlog.admin.codec import is_attached
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.core.split import public_name
@@ -44,8 +45,9 @@ class NodeNames:
                 if name == public_name(view.name) and not (view.listed.retired or is_attached(view.listed))
             ] or named
             if not named and any(status.serving for status in statuses):
+                known = [view.name for view in views]
                 raise ValueError(
-                    f"there is no state machine {name!r}, only {', '.join(view.name for view in views)}"
+                    f"there is no state machine {name!r}, only {', '.join(known)}{did_you_mean(name, known)}"
                 )
             if key is None and any(
                 split.name == name and split.done for each in statuses for split in each.splits
@@ -78,6 +80,7 @@ class NodeNames:
             if node not in self._cluster.names:
                 raise ValueError(
                     f"there is no node {node!r}, only {', '.join(self._cluster.names)} and {LEADER!r}"
+                    + did_you_mean(node, [LEADER])
                 )
             if self._cluster.hosts[node].wiped:
                 raise ValueError(f"{node} was removed from the cluster: add_node({node!r}) brings it back")

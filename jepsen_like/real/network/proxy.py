@@ -6,6 +6,7 @@
 
 import asyncio
 import socket
+import ssl
 import struct
 from abc import ABC, abstractmethod
 from collections import deque
@@ -68,7 +69,8 @@ class Proxies:
 class LoopbackServer(ABC):
     """A TCP server on loopback, as an async context manager. Each connection ends when `_serve` does."""
 
-    def __init__(self, port: int = 0) -> None:
+    def __init__(self, port: int = 0, tls: ssl.SSLContext | None = None) -> None:
+        self._tls = tls
         self._listen_port = port
         self._connections: dict[asyncio.Task[None], asyncio.StreamWriter] = {}
         self._server: asyncio.Server
@@ -91,7 +93,7 @@ class LoopbackServer(ABC):
 
     async def listen(self) -> None:
         self._server = await asyncio.start_server(
-            self._accept, "127.0.0.1", self._listen_port, backlog=_BACKLOG
+            self._accept, "127.0.0.1", self._listen_port, backlog=_BACKLOG, ssl=self._tls
         )
         self._listen_port = self._server.sockets[0].getsockname()[1]
 

@@ -5,6 +5,7 @@ In the test runner:
 - `system`: raftlog as a system under test.
 - `cluster`: a cluster of processes. `cluster_base` holds the parts shared with container clusters.
 - `host`: starts and controls the process of one node. `child_process` signals any program, and waits for it.
+- `credentials`: the certificates and the access list of a cluster with TLS.
 
 In each node process:
 

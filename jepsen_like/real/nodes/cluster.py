@@ -13,14 +13,16 @@ from typing import Self
 import msgspec
 
 from jepsen_like.faults import How
+from jepsen_like.injection.time_advance import TimeStandsStill, advance_time
 from jepsen_like.real.control import Setting
 from jepsen_like.real.network.network import Network
 from jepsen_like.real.network.proxy import Proxies
 from jepsen_like.real.network.switch import DirectPortSwitch, Switch, free_addresses
 from jepsen_like.real.nodes.cluster_base import TIMEOUT, RaftlogCluster
+from jepsen_like.real.nodes.credentials import Credentials
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
-from raftlog.admin import Unreachable
+from raftlog.admin import Operator, Unreachable
 from raftlog.admin.bootstrap import initialise
 from raftlog.admin.machines import add_machine, list_machines
 from raftlog.admin.members import (
@@ -34,11 +36,13 @@ from raftlog.admin.members import (
 )
 from raftlog.admin.splits import split_machine
 from raftlog.client.cluster_file import reserve_ports
+from raftlog.core.ids import Micros
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.naming import MachineFlag
 from raftlog.server import load_machine
+from raftlog.transport.tls import TlsFiles
 from raftlog.util.process_limits import raise_file_limit
 
 MOVE_TIMEOUT = 120.0
@@ -76,6 +80,8 @@ class ProcessCluster(RaftlogCluster[Host]):
         names = [f"n{number}" for number in range(1, nodes + 1)]
         addresses = existing or (free_addresses(names) if packets else _loopback_addresses(names))
         self._is_new = not existing
+        self.credentials: Credentials | None = None
+        """The certificates of the nodes and their clients, after `enable_tls`."""
         self.machines: dict[str, str] = {}
         """The `module:Class` of each state machine by name, after `set_machines`."""
         switch = DirectPortSwitch if cut_direct_only else Switch
@@ -131,6 +137,18 @@ class ProcessCluster(RaftlogCluster[Host]):
             address = f"{host.address.rpartition(':')[0]}:{port}"
             host.setting = msgspec.structs.replace(host.setting, http=address)
 
+    def enable_tls(self, credentials: Credentials) -> None:
+        """Make the nodes require mutual TLS and enforce an access list. Call this method before the cluster starts."""
+        self.credentials = credentials
+        self.operator = Operator(self.tls)
+        for host in self.hosts.values():
+            host.setting = msgspec.structs.replace(host.setting, credentials=str(credentials.folder))
+
+    @property
+    def tls(self) -> TlsFiles | None:
+        """The files of an administrator, or None without TLS."""
+        return None if self.credentials is None else self.credentials.client()
+
     @property
     def http_urls(self) -> tuple[str, ...]:
         """The URL of each node's HTTP port, or an empty tuple without `enable_http`."""
@@ -168,6 +186,18 @@ class ProcessCluster(RaftlogCluster[Host]):
     async def kill_all(self) -> None:
         """Kill all nodes at the same time."""
         await asyncio.gather(*(host.kill() for host in self.hosts.values()))
+
+    async def advance_time(self, by: Micros) -> None:
+        """Advance log time and the wall clocks, and wait for the timers that become due. Raises HostFailed."""
+        hosts = self.hosts.values()
+        try:
+            await advance_time(
+                by,
+                lambda targets: asyncio.gather(*(host.reach_times(targets) for host in hosts)),
+                lambda offset: asyncio.gather(*(host.move_wall_clock(offset) for host in hosts)),
+            )
+        except TimeStandsStill as problem:
+            raise HostFailed(str(problem)) from None
 
     # -- placement
 

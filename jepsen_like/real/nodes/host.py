@@ -14,14 +14,28 @@ from pathlib import Path
 
 import msgspec
 
-from jepsen_like.real.control import Begin, ControlMessage, Done, End, ProcessFault, Setting
+from jepsen_like.injection.time_advance import NodeTimes, Targets
+from jepsen_like.real.control import (
+    Begin,
+    ControlMessage,
+    Done,
+    End,
+    ProcessFault,
+    ReachTimes,
+    SaveCoverage,
+    SetTimeOffset,
+    Setting,
+)
 from jepsen_like.real.nodes.child_process import ChildProcess
 from jepsen_like.real.system import HostFailed
+from raftlog.core.ids import Micros
 from raftlog.server.internal_errors import STRICT_VARIABLE
 from raftlog.util.worker import refuse_if_importing
 
 COMMAND = (sys.executable, "-m", "jepsen_like.real.nodes.node_process")
 _RESPONSE_SECONDS = 30.0
+_SAVE_SECONDS = 10.0
+"""How long a kill waits for the coverage data of a node, which may be stuck."""
 
 
 class Host(ChildProcess):
@@ -47,7 +61,7 @@ class Host(ChildProcess):
         self.within: Sequence[str] = ()
         """The command prefix that runs `command` in a network namespace, from `Network.within`."""
         self._response_reader: asyncio.Task[None] | None = None
-        self._pending: dict[int, asyncio.Future[str]] = {}
+        self._pending: dict[int, asyncio.Future[Done]] = {}
         self._last_message_number = 0
         self._faults: list[ProcessFault] = []
         self._starting = asyncio.Lock()
@@ -119,6 +133,18 @@ class Host(ChildProcess):
             self.paused = False
         return code
 
+    async def kill(self) -> None:
+        await self._save_coverage()
+        await super().kill()
+
+    async def pause(self) -> None:
+        await self._save_coverage()  # the node may be killed while it is paused
+        await super().pause()
+
+    async def _save_coverage(self) -> None:
+        if self.setting.coverage is not None and not self.paused:
+            await self._tell_if_possible(SaveCoverage(), _SAVE_SECONDS)
+
     async def wipe(self) -> None:
         """Kill the node and delete its data directory."""
         await self.kill()
@@ -136,13 +162,27 @@ class Host(ChildProcess):
         self._faults.remove(fault)
         await self._tell_if_possible(End(fault=fault))
 
-    async def _tell_if_possible(self, message: ControlMessage) -> None:
+    async def reach_times(self, targets: Targets) -> NodeTimes:
+        """Run `reach_times` in the node. A node that is down or paused knows no groups."""
+        if not self.paused:
+            with suppress(HostFailed, TimeoutError):
+                async with asyncio.timeout(_RESPONSE_SECONDS):
+                    return (await self._request(ReachTimes(targets=dict(targets)))).times
+        return {}
+
+    async def move_wall_clock(self, by: Micros) -> None:
+        """Set the wall clock of the node's process, and of all its later processes, forward for good."""
+        async with self._starting:
+            self.setting = msgspec.structs.replace(self.setting, time_offset=self.setting.time_offset + by)
+        await self._tell_if_possible(SetTimeOffset(offset=self.setting.time_offset))
+
+    async def _tell_if_possible(self, message: ControlMessage, seconds: float = _RESPONSE_SECONDS) -> None:
         if self.paused:
             self._post(message)
             return
         # The node may be paused or killed meanwhile. It then gets the message later, or `_faults` at its start.
         with suppress(HostFailed, TimeoutError):
-            async with asyncio.timeout(_RESPONSE_SECONDS):
+            async with asyncio.timeout(seconds):
                 await self.tell(message)
 
     def _post(self, message: ControlMessage) -> None:
@@ -156,16 +196,20 @@ class Host(ChildProcess):
         Raises:
             HostFailed: the node is not running, exits before it responds, or reports an error.
         """
+        await self._request(message)
+
+    async def _request(self, message: ControlMessage) -> Done:
         if self._process is None or self._process.stdin is None or not self.runs:
             raise HostFailed(f"{self.name} does not run")
         self._last_message_number += 1
         numbered = msgspec.structs.replace(message, number=self._last_message_number)
-        response = self._pending[self._last_message_number] = asyncio.get_running_loop().create_future()
+        response = self._pending[self._last_message_number] = asyncio.Future[Done]()
         with suppress(ConnectionError):
             self._post(numbered)
             await self._process.stdin.drain()
-        if problem := await asyncio.shield(response):
-            raise HostFailed(f"{self.name} did not carry out {message}: {problem}")
+        if (done := await asyncio.shield(response)).problem:
+            raise HostFailed(f"{self.name} did not carry out {message}: {done.problem}")
+        return done
 
     async def _read_responses(self, process: Process) -> None:
         """Match the node's responses to pending control messages, and fail the rest when the node exits."""
@@ -173,7 +217,7 @@ class Host(ChildProcess):
         while line := await process.stdout.readline():
             done = msgspec.json.decode(line, type=Done)
             if (waiting := self._pending.pop(done.number, None)) is not None:
-                waiting.set_result(done.problem)
-        for waiting in self._pending.values():
-            waiting.set_result("its process has ended")
+                waiting.set_result(done)
+        for number, waiting in self._pending.items():
+            waiting.set_result(Done(number, "its process has ended"))
         self._pending.clear()

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import TypeAlias, TypeVar
 
 import msgspec
 import uvloop
@@ -28,11 +28,25 @@ from jepsen_like.faults import (
     WallJump,
 )
 from jepsen_like.injection.inside_node import POLL_SECONDS, apply_limits, compact_events
-from jepsen_like.real.control import DIRECT_PORT, Begin, Done, End, ProcessFault, Setting
+from jepsen_like.injection.time_advance import reach_times
+from jepsen_like.injection.unseen_exceptions import unseen_exception_in
+from jepsen_like.real.control import (
+    DIRECT_PORT,
+    Begin,
+    Done,
+    End,
+    ProcessFault,
+    ReachTimes,
+    SaveCoverage,
+    SetTimeOffset,
+    Setting,
+)
 from jepsen_like.real.nodes.broken_builds import NODES
+from jepsen_like.real.nodes.credentials import Credentials
 from jepsen_like.real.nodes.faulty_clock import FaultyClock
 from jepsen_like.real.nodes.faulty_disk import FaultyDisk
 from jepsen_like.real.outside_calls import redirect_outside_calls
+from jepsen_like.util.coverage_support import start_in_node
 from raftlog.admin import Joining
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.core.ids import GroupId
@@ -51,6 +65,7 @@ from raftlog.util.clock import SystemClock
 from raftlog.util.failpoints import BadRule, Failpoints
 
 F = TypeVar("F")
+_Request: TypeAlias = Begin | End | ReachTimes | SetTimeOffset | SaveCoverage
 
 _LIMIT_SECONDS = 5.0
 DISKS: Mapping[str, DiskFactory] = {
@@ -76,6 +91,9 @@ class NodeProcess:
     def __init__(self, setting: Setting) -> None:
         self._setting = setting
         self._clock = FaultyClock(SystemClock())
+        self._time_offset = setting.time_offset
+        self._clock.jump(setting.time_offset)
+        self._coverage = None if setting.coverage is None else start_in_node(setting.coverage)
         self._failpoints = Failpoints()
         self._lasting: list[ProcessFault] = []
         self._disk: FaultyDisk
@@ -91,7 +109,7 @@ class NodeProcess:
         await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(messages), sys.stdin)
         ended = asyncio.Event()
         loop.add_signal_handler(signal.SIGTERM, ended.set)
-        self._server = Server(self.options(), clock=self._clock, on_event=log_event)
+        self._server = Server(self.options(), clock=self._clock, on_event=self._on_event)
         if self._setting.checks_classes:
             self._server._ports = _CheckingPorts(self._server.options)
         async with self._server, asyncio.TaskGroup() as tasks:
@@ -100,10 +118,15 @@ class NodeProcess:
             reading.cancel()
             self._disk.release("sync")  # the shutdown writes to the log
 
+    def save_coverage(self) -> None:
+        if self._coverage is not None:
+            self._coverage.save()
+
     def options(self) -> ServeOptions:
         """Build the server's options from the `Setting`."""
         setting = self._setting
         listen = Address.parse(setting.listen)
+        credentials = Credentials(Path(setting.credentials)) if setting.credentials else None
         return ServeOptions(
             data_dir=Path(setting.directory),
             name=setting.name,
@@ -112,6 +135,8 @@ class NodeProcess:
             http=Address.parse(setting.http) if setting.http else None,
             front_end=Address.parse(setting.front_end) if setting.front_end else None,
             insecure=True,  # loopback, or a network namespace that only this host reaches
+            tls=credentials.node if credentials else None,
+            access=credentials.access_list if credentials else None,
             machine=load_machine(setting.machine),
             machine_name=setting.machine_name,
             further_machines={
@@ -126,23 +151,37 @@ class NodeProcess:
             settings=msgspec.convert(setting.timing, Settings),
         )
 
+    def _on_event(self, text: str, fields: Mapping[str, object]) -> None:
+        if self._setting.exceptions_file and (exception := unseen_exception_in(text, fields)):
+            with Path(self._setting.exceptions_file).open("ab", buffering=0) as file:
+                file.write(msgspec.json.encode(exception) + b"\n")
+        log_event(text, fields)
+
     def _open_disk(self, directory: Path) -> Disk:
         self._disk = FaultyDisk(DISKS[self._setting.disk](directory))
         return self._disk
 
     async def _read(self, messages: asyncio.StreamReader, ended: asyncio.Event) -> None:
         while line := await messages.readline():
-            message = msgspec.json.decode(line, type=Begin | End)
-            problem = ""
+            message: _Request = msgspec.json.decode(line, type=_Request)
+            done = Done(message.number)
             match message:
                 case Begin():
-                    problem = await self._begin(message.fault)
+                    done = Done(message.number, await self._begin(message.fault))
                 case End():
                     self._end(message.fault)
-            with suppress(TimeoutError):  # a hanging disk keeps the log busy
-                async with asyncio.timeout(_LIMIT_SECONDS):
-                    await self._reach_limits()
-            os.write(self._responses, msgspec.json.encode(Done(message.number, problem)) + b"\n")
+                case ReachTimes():
+                    done = Done(message.number, times=await reach_times(self._server.node, message.targets))
+                case SetTimeOffset():
+                    self._clock.jump(message.offset - self._time_offset)
+                    self._time_offset = message.offset
+                case SaveCoverage():
+                    self.save_coverage()
+            if isinstance(message, Begin | End):
+                with suppress(TimeoutError):  # a hanging disk keeps the log busy
+                    async with asyncio.timeout(_LIMIT_SECONDS):
+                        await self._reach_limits()
+            os.write(self._responses, msgspec.json.encode(done) + b"\n")
         ended.set()
 
     async def _begin(self, fault: ProcessFault) -> str:
@@ -216,6 +255,8 @@ def main(node: type[NodeProcess] = NodeProcess) -> None:
         except* CannotServe as errors:
             log_event(str(errors.exceptions[0]), {})
             sys.exit(1)
+        finally:
+            process.save_coverage()
 
 
 if __name__ == "__main__":

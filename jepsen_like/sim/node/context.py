@@ -6,7 +6,7 @@ without an import cycle.
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from random import Random
 
@@ -100,7 +100,11 @@ class NodeTierContext:
         self.watches_failpoints = any(isinstance(fault, Failpoint) for fault in plan.faults)
         self.diverged: set[str] = set()
         """Hosts on which a command failed that succeeded elsewhere. Their wrong state may have spread."""
+        self.advanced: Micros = 0
+        """How far a test has advanced the wall clocks."""
         # The results of the run.
+        self.on_event: Callable[[str, Mapping[str, object]], None] = lambda text, fields: None
+        """Receives the log events of all nodes."""
         self.outcomes: Counter[str] = Counter()
         """The number of calls by outcome: acknowledged, failed or unknown."""
         self.problem: BaseException | None = None
@@ -120,7 +124,7 @@ class NodeTierContext:
     @property
     def true_time(self) -> Micros:
         """The time that a correct wall clock shows."""
-        return EPOCH + self.loop.micros
+        return EPOCH + self.loop.micros + self.advanced
 
     def call_later(self, micros: Micros, callback: Callable[[], None]) -> None:
         """Schedule a callback after `micros` of true time, unaffected by clock drift."""

@@ -85,6 +85,8 @@ def test_the_page_runs_as_it_is_printed(tmp_path: Path) -> None:
     assert list(files) == [
         "test_greeting.py",
         "test_counter.py",
+        "test_ttl.py",
+        "test_roles.py",
         "test_deploy.py",
         "test_carts.py",
         "test_shared.py",
@@ -95,7 +97,7 @@ def test_the_page_runs_as_it_is_printed(tmp_path: Path) -> None:
     for name, text in files.items():
         (tmp_path / name).write_text(text, encoding="utf-8")
     output = run_pytest(tmp_path, "-q", "--strict-markers")
-    assert "7 passed" in output, output
+    assert "9 passed" in output, output
 
 
 @pytest.mark.real

@@ -177,7 +177,7 @@ def test_failures_show_seed_line_and_problem(tmp_path: Path) -> None:
         "seed 4: no call was acknowledged, so the test is inconclusive",
         "the test has not ended after 20 virtual seconds",
         "takes names and values, such as seeds=5",
-        "@pytest.mark.simulate: Unexpected keyword argument 'sedes'",
+        "@pytest.mark.simulate: the mark has no option 'sedes' (did you mean 'seeds'?)",
         "there is no fault 'crush'; there are: campaign, crash",
         "test_that_is_not_async is marked simulate and is no `async def`",
         "test_without_a_cluster is marked simulate and does not take the fixture `cluster`",

@@ -35,6 +35,7 @@ class EventLog:
             return
         of = f"group {group}: " if group else ""
         self._context.trace.note(self._name, "event", of + text, detail=str(dict(fields)))
+        self._context.on_event(text, fields)
         self._react(group, text, fields)
 
     def _react(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:

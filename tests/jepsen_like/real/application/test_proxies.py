@@ -83,7 +83,8 @@ def test_rqlite_clients_learn_only_the_proxies(raft_cluster):
         loss = app.lose_response()
         http.request("POST", "/db/execute?redirect", '["create table t(a)"]')
         assert http.getresponse().headers["Location"].startswith(app.http_urls)
-        loss.end()
+        with pytest.raises(FaultMissed), loss:  # a redirect is never lost
+            pass
 
 
 def test_a_fault_of_an_unused_application_is_reported(raft_cluster):

@@ -7,6 +7,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from jepsen_like import UnseenExceptionWarning
 from tests.raftlog.server.handlers import mail
 from tests.raftlog.server.handlers.mail import Orders
 from tests.support.polling import wait_until
@@ -51,7 +52,8 @@ def test_an_operator_sees_a_failing_handler_and_skips_its_event(raft_cluster, mo
     assert "no handler waits" in run("skip", "wrong").err
     assert run("skip", failing["key"].upper()).out.startswith("confirm skips Ordered")
     assert run("resume").code == 0
-    raft_cluster.check()
+    with pytest.warns(UnseenExceptionWarning, match="no such mailbox"):
+        raft_cluster.check()
     assert sent == [2]
 
 

@@ -537,6 +537,7 @@ async def test_handlers_of_shards_call_other_shards_and_state_machines(world, re
         pytest.param(40, {"shards": 3, "nodes": 4}, marks=pytest.mark.accept),
     ],
 )
+@pytest.mark.filterwarnings("ignore::jepsen_like.UnseenExceptionWarning")  # `send` fails on purpose
 def test_under_all_faults_each_event_arrives_in_order_with_one_key(monkeypatch, seeds, options):
     received = defaultdict(list)
 
