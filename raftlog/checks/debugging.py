@@ -153,8 +153,16 @@ class _Stream:
         return getattr(self.target, name)
 
 
+STREAM_WRITE: Final = _Stream.write.__code__
+"""The code that runs for each write to a standard stream during a `debug_session`."""
+
+
 class _Current:
     session: DebugSession | None = None
+
+
+def is_stdout_filtered() -> bool:
+    return isinstance(sys.stdout, _Stream)
 
 
 def skip_breakpoint(*args: object, **options: object) -> None:

@@ -137,6 +137,8 @@ class EffectDetector:
 
     def __init__(self) -> None:
         self.effect: str | None = None
+        self._is_print_unexplained = False
+        """Whether a `print` is running that has not written to a standard stream yet."""
 
     def run(self, work: Callable[[], T]) -> T:
         """Call `work` under the detector, which makes it several times slower."""
@@ -154,10 +156,20 @@ class EffectDetector:
                 gc.enable()
 
     def _on_profile_event(self, frame: FrameType, event: str, arg: Any) -> None:
-        effect = effect_of(frame, event, arg)
+        effect = effect_of(frame, event, arg) or self._effect_of_print(frame, event, arg)
         if effect is not None and not _is_exempt(frame):
             self.effect = self.effect or _describe_place(frame, *effect)
             raise OutsideEffect(self.effect)
+
+    def _effect_of_print(self, frame: FrameType, event: str, arg: Any) -> tuple[str, str] | None:
+        """Report a `print` to a file. The hook sees no arguments, so it finds that out only afterwards."""
+        if arg is print and event == "c_call":
+            self._is_print_unexplained = debugging.is_stdout_filtered()
+        elif self._is_print_unexplained and frame.f_code is debugging.STREAM_WRITE:
+            self._is_print_unexplained = False
+        elif self._is_print_unexplained and arg is print and event == "c_return":
+            return "print() with another file than sys.stdout or sys.stderr", _IO_ADVICE
+        return None
 
 
 def restore_profiler(profiler: Any) -> None:

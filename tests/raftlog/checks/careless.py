@@ -7,6 +7,7 @@ import os
 import random
 import smtplib
 import subprocess
+import sys
 import threading
 import time
 import urllib.request
@@ -219,7 +220,7 @@ DEEDS: dict[str, Callable[[], object]] = {
     "chance": lambda: random.choice("ab"),  # noqa: TID251
     "uuid": uuid.uuid4,
     "file": lambda: _noted("x"),
-    "input": lambda: input("x"),
+    "print": lambda: print("x", file=sys.__stdout__),
     "environment": lambda: os.environ.get("HOME"),
     "thread": lambda: threading.Thread(target=_noted).start(),
     "process": lambda: subprocess.run(["true"]),  # noqa: PLW1510

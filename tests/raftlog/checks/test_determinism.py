@@ -124,7 +124,7 @@ EFFECTS = [
     ("chance", r"uses random.Random.choice\(\): .* use context.random"),
     ("uuid", r"uses uuid.uuid4\(\): .* use context.random"),
     ("file", r"_noted \(.*\) uses open\(\): every node does that .* in a handler of events"),
-    ("input", r"uses input\(\): every node does that"),
+    ("print", r"uses print\(\) with another file than sys.stdout or sys.stderr: every node does that"),
     ("environment", "uses os.environ: every node does that by itself"),
     ("thread", r"uses threading.Thread.start\(\)"),
     ("process", r"uses subprocess.run\(\)"),
