@@ -26,6 +26,8 @@ from collections.abc import Callable, Iterator
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
+from raftlog.checks import debugging
+
 LOCALE_ADVICE: Final = (
     "every node has its own locale: set one by name, or format the text without it, as in f'{amount:,.2f}'"
 )
@@ -135,6 +137,8 @@ class EffectDetector:
 
     def __init__(self) -> None:
         self.effect: str | None = None
+        self._is_print_unexplained = False
+        """Whether a `print` is running that has not written to a standard stream yet."""
 
     def run(self, work: Callable[[], T]) -> T:
         """Call `work` under the detector, which makes it several times slower."""
@@ -152,10 +156,20 @@ class EffectDetector:
                 gc.enable()
 
     def _on_profile_event(self, frame: FrameType, event: str, arg: Any) -> None:
-        effect = effect_of(frame, event, arg)
+        effect = effect_of(frame, event, arg) or self._effect_of_print(frame, event, arg)
         if effect is not None and not _is_exempt(frame):
             self.effect = self.effect or _describe_place(frame, *effect)
             raise OutsideEffect(self.effect)
+
+    def _effect_of_print(self, frame: FrameType, event: str, arg: Any) -> tuple[str, str] | None:
+        """Report a `print` to a file. The hook sees no arguments, so it finds that out only afterwards."""
+        if arg is print and event == "c_call":
+            self._is_print_unexplained = debugging.is_stdout_filtered()
+        elif self._is_print_unexplained and frame.f_code is debugging.STREAM_WRITE:
+            self._is_print_unexplained = False
+        elif self._is_print_unexplained and arg is print and event == "c_return":
+            return "print() with another file than sys.stdout or sys.stderr", _IO_ADVICE
+        return None
 
 
 def restore_profiler(profiler: Any) -> None:
@@ -234,8 +248,8 @@ def _effect_of_module_function(module: str, name: str, caller: FrameType) -> tup
             return "uuid.uuid1()", CLOCK_ADVICE
         case "io" | "_io" if name in ("open", "open_code"):
             return "open()", _IO_ADVICE
-        case "builtins" if name in ("print", "input"):
-            return f"{name}()", _IO_ADVICE
+        case "builtins" if name == "input":
+            return "input()", _IO_ADVICE
         case "_thread" if name in ("start_new_thread", "start_joinable_thread"):
             return "a thread", _IO_ADVICE
         # Only in user code, because reprlib calls get_ident harmlessly.
@@ -306,9 +320,9 @@ def _argument_count(caller: FrameType) -> int | None:
 
 
 def _is_exempt(frame: FrameType | None) -> bool:
-    """Return whether an `EXEMPT_PACKAGES` package is on the stack between a frame and the detector."""
+    """Return whether `debugging` or an `EXEMPT_PACKAGES` package is on the stack between a frame and the detector."""
     while frame is not None and frame.f_code is not EffectDetector.run.__code__:
-        if package_of(frame) in EXEMPT_PACKAGES:
+        if package_of(frame) in EXEMPT_PACKAGES or _module(frame) == debugging.__name__:
             return True
         frame = frame.f_back
     return False

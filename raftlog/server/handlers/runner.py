@@ -23,6 +23,7 @@ from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.transport.backoff import Backoff
 from raftlog.util.event_loop import future_of_callback
 from raftlog.util.first_run import first_run, first_run_of_task, observer, show
+from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error, printable
 from raftlog.util.tracebacks import traceback_lines
 
@@ -134,9 +135,16 @@ class _Worker:
             if reason != logged:
                 logged, trace = reason, traceback_lines(error)
                 text = f"the handler {name} has failed, and will be retried: {reason}"
-                self._log(text, group=self._group, key=due.key, level="warning", traceback=trace)
                 with first_run():
                     show("\n".join([f"the handler {name} failed, and will be retried:", *trace, ""]))
+                self._log(
+                    text,
+                    group=self._group,
+                    key=due.key,
+                    level="warning",
+                    traceback=trace,
+                    kind=LogEvent.HANDLER_FAILED,
+                )
             await self._record(outbox_command(Outbox.fail, name, position, reason))
             with suppress(TimeoutError):
                 async with asyncio.timeout(backoff.next()):
