@@ -30,6 +30,7 @@ from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.invocation import Invocation
 from raftlog.cli.machine_choice import read_directory
 from raftlog.cli.machines import DEFAULT_MACHINE, find_machine, find_machines
+from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.output import typed_command
 from raftlog.cli.terminal import print_note, spinner
 from raftlog.client.cluster_file import FORMAT, ClusterFailed, ClusterFile, NodeEntry
@@ -57,6 +58,7 @@ async def run_cluster(
     """
     try:
         async with AsyncExitStack() as stack:
+            await stack.enter_async_context((output := NodeOutput(local.variables)).shown())
             with spinner("starting the nodes"):
                 cluster = await stack.enter_async_context(
                     await _prepare(local, machines, milliseconds, direct=direct)
@@ -72,6 +74,7 @@ async def run_cluster(
                 await stack.enter_async_context(server.listening())
             await server.announce(invocation)
             await server.supervise()
+            output.close_debugger(for_good=True)
             print_note("stopping")
             # An ordinary start must not meet a wiped node or two classes.
             await controller.heal()
@@ -100,7 +103,7 @@ async def _prepare(
         specs[first],
         random=Random(0),
         direct=direct,
-        environment=node_environment(),
+        environment=node_environment() | local.variables,
         existing={node.name: node.address for node in listed.nodes},
     )
     cluster.set_machines(

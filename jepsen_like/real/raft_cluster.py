@@ -40,12 +40,14 @@ from jepsen_like.util.suggestions import check_option_names, did_you_mean
 from raftlog import StateMachine
 from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import known_handlers
+from raftlog.checks.debugging import show_output
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
 from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable
 from raftlog.server import BadMachine, load_machine
 from raftlog.util.clock import SystemClock
+from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
 
 T = TypeVar("T")
 Side: TypeAlias = str | Sequence[str]
@@ -90,6 +92,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         self._handles = Handles(self._faults, loop)
         self._is_split = False
         self._unseen = UnseenExceptions()
+        self._shown_bytes = 0
         self.directory = directory
         """The directory that holds each node's data directory (`n1`) and log file (`n1.log`)."""
 
@@ -294,8 +297,12 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         self._report()
 
     def _report(self) -> None:
-        """Report the unseen exceptions and the faults that never fired, each once."""
+        """Report the state machines' output, the unseen exceptions and the faults that never fired, each once."""
         __tracebackhide__ = True
+        with suppress(FileNotFoundError), (self.directory / OUTPUT_FILE).open("rb") as file:
+            file.seek(self._shown_bytes)
+            show_output(file.read().decode(errors="replace").rstrip(), "on the nodes")
+            self._shown_bytes = file.tell()
         outcomes = self._handles.watch.pop_outcomes(has_new_code=self._faults.is_upgraded)
         with suppress(FileNotFoundError):
             *lines, _unfinished = (self.directory / _EXCEPTIONS_FILE).read_bytes().split(b"\n")
@@ -415,7 +422,7 @@ def raft_cluster(
             nodes=nodes,
             disk=disk,
             direct=direct,
-            environment=node_environment(),
+            environment=node_environment() | {OUTPUT_VARIABLE: str(directory.absolute() / OUTPUT_FILE)},
         )
         cluster.set_machines(unplaced | specs, placed)
         for host in cluster.hosts.values():

@@ -7,7 +7,6 @@ import asyncio
 import re
 import shutil
 import signal
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import partial
@@ -40,16 +39,14 @@ from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.storage.directory.identity import nesting_warning
 from raftlog.storage.local_disk import is_locked
-from raftlog.util.clock import SystemClock
+from raftlog.util.clock import SystemClock, keep_time_running, monotonic_seconds
 from raftlog.util.event_loop import require_asyncio
-from raftlog.util.first_run import OUTPUT_VARIABLE
+from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
 from raftlog.util.waiting import QUIET_SECONDS, WaitReporter
 from raftlog.util.worker import refuse_if_importing
 
 ACCEPT_FILE = "accept-code"
 """While this file is in a cluster's directory, nodes start with its text as a further value of `--accept-code`."""
-OUTPUT_FILE = "output.log"
-"""The file in a cluster's directory with the prints and tracebacks of the user's code, each once."""
 _NODE_FILE = re.compile(r"n[0-9]+(\.log)?")
 _READY_SECONDS = 2.0
 _POLL_SECONDS = 0.05
@@ -168,6 +165,7 @@ class LocalCluster:
     async def __aenter__(self) -> Self:
         require_asyncio("LocalCluster", "start the nodes with `raftlog cluster`")
         refuse_if_importing()
+        keep_time_running(asyncio.get_running_loop())
         for flag in self.machines:
             if reason := why_not_importable(MachineFlag.parse(flag).spec):
                 raise ClusterFailed(reason)
@@ -203,9 +201,9 @@ class LocalCluster:
             node.should_run = False
             node.send_signal(signal.SIGCONT)
             node.send_signal(signal.SIGTERM)
-        deadline = time.monotonic() + _STOP_SECONDS
+        deadline = monotonic_seconds() + _STOP_SECONDS
         # Poll, because waiting for a process to exit would take a thread per process.
-        while any(node.pid for node in self._processes) and time.monotonic() < deadline:  # noqa: ASYNC110
+        while any(node.pid for node in self._processes) and monotonic_seconds() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_SECONDS)
         for node in self._processes:
             node.kill()
@@ -308,8 +306,8 @@ class LocalCluster:
             if status is None or not status.serving:
                 return False
             # Health checks follow a moment later, or never if the node has a fault.
-            since = serving_since.setdefault(node.entry.name, time.monotonic())
-            return not status.why_not_ready or time.monotonic() >= since + _READY_SECONDS
+            since = serving_since.setdefault(node.entry.name, monotonic_seconds())
+            return not status.why_not_ready or monotonic_seconds() >= since + _READY_SECONDS
 
         if late := await self._wait_for_nodes(awaited, is_serving, seconds=seconds):
             names = ", ".join(self.names[node] for node in late)
@@ -330,21 +328,21 @@ class LocalCluster:
         exits.
         """
         pending, starts, waiting = list(nodes), _StartProgress(), WaitReporter(self._on_event)
-        began = time.monotonic()
+        began = monotonic_seconds()
         while True:
-            asked_at = time.monotonic()
+            asked_at = monotonic_seconds()
             statuses = await self._ask_statuses()
             pending = [node for node in pending if not reached(self._processes[node], statuses[node])]
             for node in (self._processes[node] for node in pending):
                 if node.pid is None and not self._is_restarted(node):
                     raise ClusterFailed(f"{node.entry.name} ended: {node.last_error()}")
             starts.add(status for node in pending if (status := statuses[node]) is not None)
-            if not pending or time.monotonic() - starts.progress_at > seconds:
+            if not pending or monotonic_seconds() - starts.progress_at > seconds:
                 return pending
             waiting.report("; ".join(describe_start(self.names[node], statuses[node]) for node in pending))
             # Poll less often when the nodes are slow to respond.
             pause = _QUICK_POLL_SECONDS if asked_at < began + QUIET_SECONDS else _POLL_SECONDS
-            await asyncio.sleep(pause + min(time.monotonic() - asked_at, 1.0))
+            await asyncio.sleep(pause + min(monotonic_seconds() - asked_at, 1.0))
 
     # -- kill, restart, add and remove nodes
 
@@ -395,9 +393,9 @@ class LocalCluster:
                 finally:
                     self._on_trial = None
         await self.until_serving(seconds=seconds)
-        deadline, waiting = time.monotonic() + seconds, WaitReporter(self._on_event)
+        deadline, waiting = monotonic_seconds() + seconds, WaitReporter(self._on_event)
         while pending := why_not_in_force(await self._ask_statuses()):
-            if time.monotonic() > deadline:
+            if monotonic_seconds() > deadline:
                 raise ClusterFailed(f"the new code is not in force after {seconds:g} s: {pending}")
             waiting.report(pending)
             await asyncio.sleep(_POLL_SECONDS)
@@ -562,9 +560,9 @@ class LocalCluster:
 
     async def _until_listening(self, nodes: Sequence[int]) -> None:
         """Wait a few seconds for the nodes' ports. After a refused connection, gRPC would back off for longer."""
-        deadline = time.monotonic() + QUIET_SECONDS
+        deadline = monotonic_seconds() + QUIET_SECONDS
         for node in (self._processes[node] for node in nodes):
-            while node.pid and not node.is_listening() and time.monotonic() < deadline:  # noqa: ASYNC110
+            while node.pid and not node.is_listening() and monotonic_seconds() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(_QUICK_POLL_SECONDS)
 
     # -- processes
@@ -674,9 +672,9 @@ class LocalCluster:
                     self._mark_removed(node)
                 elif node not in due:
                     delay = node.restart_delay()
-                    due[node] = time.monotonic() + delay
+                    due[node] = monotonic_seconds() + delay
                     self._on_event(f"{name} {node.describe_exit()}; starting it again in {delay:g} s")
-                elif time.monotonic() >= due[node]:
+                elif monotonic_seconds() >= due[node]:
                     del due[node]
                     self._start(node)
                     self._on_event(f"{name} runs again as process {node.pid}")
@@ -687,14 +685,14 @@ class _StartProgress:
 
     def __init__(self) -> None:
         self._known: dict[str, StartProgress] = {}
-        self.progress_at = time.monotonic()
+        self.progress_at = monotonic_seconds()
 
     def add(self, statuses: Iterable[StatusReply]) -> None:
         """Record the latest status of each node."""
         starts = {status.name: start for status in statuses if (start := read_start(status)) is not None}
         if any(start.has_advanced_since(self._known.get(name)) for name, start in starts.items()):
             self._known |= starts
-            self.progress_at = time.monotonic()
+            self.progress_at = monotonic_seconds()
 
 
 def describe_start(name: str, status: StatusReply | None) -> str:

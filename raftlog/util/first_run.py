@@ -14,6 +14,8 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from types import FrameType
 
+OUTPUT_FILE = "output.log"
+"""The file in a cluster's directory with the prints and tracebacks of the user's code, each once."""
 OUTPUT_VARIABLE = "RAFTLOG_NODE_OUTPUT"
 """Names the file to which a node of a local or test cluster appends what the developer should see."""
 DEBUGGER_VARIABLE = "RAFTLOG_NODE_DEBUGGER"

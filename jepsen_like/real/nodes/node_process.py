@@ -5,11 +5,13 @@ and exits when standard input closes. Log events go to standard error, as with `
 """
 
 import asyncio
+import logging
 import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TypeAlias, TypeVar
 
@@ -58,6 +60,7 @@ from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import load_further_machine, load_machine
 from raftlog.server.options import DiskFactory
 from raftlog.server.ports import Ports
+from raftlog.server.terminal import ShownRecords, connect_terminal, log_stream
 from raftlog.storage import Disk
 from raftlog.storage.local_disk import LocalDisk
 from raftlog.testing.volatile_disk import UnsyncedDisk, VolatileDisk
@@ -101,12 +104,16 @@ class NodeProcess:
         # What a state machine prints goes to the log, and not among the responses.
         self._responses = os.dup(1)
         os.dup2(2, 1)
+        self._requests = sys.stdin
+        self._is_watched = connect_terminal(partial(log_event, fields={}))
+        if self._is_watched:
+            logging.basicConfig(handlers=[logging.StreamHandler(log_stream()), ShownRecords()])
 
     async def run(self) -> None:
         """Serve until standard input ends or SIGTERM arrives."""
         loop = asyncio.get_running_loop()
         messages = asyncio.StreamReader()
-        await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(messages), sys.stdin)
+        await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(messages), self._requests)
         ended = asyncio.Event()
         loop.add_signal_handler(signal.SIGTERM, ended.set)
         self._server = Server(self.options(), clock=self._clock, on_event=self._on_event)
@@ -143,6 +150,7 @@ class NodeProcess:
                 name: load_further_machine(spec) for name, spec in setting.further_machines.items()
             },
             accept_code=setting.accept_code,
+            explains_faults=self._is_watched,
             disk_factory=self._open_disk,
             failpoints=self._failpoints,
             routes=setting.routes,
@@ -238,8 +246,8 @@ class NodeProcess:
 def log_event(text: str, fields: Mapping[str, object]) -> None:
     """Write a timestamped log event to standard error."""
     shown = " ".join(f"{name}={value}" for name, value in fields.items())
-    sys.stderr.write(f"{SystemClock().wall() / 1_000_000:.6f} {text} {shown}\n")
-    sys.stderr.flush()
+    log_stream().write(f"{SystemClock().wall() / 1_000_000:.6f} {text} {shown}\n")
+    log_stream().flush()
 
 
 def main(node: type[NodeProcess] = NodeProcess) -> None:

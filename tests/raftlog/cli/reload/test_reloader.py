@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.support.developer import Developer
-from tests.support.polling import wait_until
 from tests.support.processes import raftlog
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
