@@ -26,6 +26,7 @@ from raftlog.admin.node_process import NodeProcess as NodeProcess
 from raftlog.admin.redundancy import wait_for_verdict
 from raftlog.admin.values import StartProgress
 from raftlog.client.cluster_file import (
+    DEFAULT_NODES,
     FORMAT,
     LOCALHOST,
     ClusterFailed,
@@ -135,7 +136,7 @@ class LocalCluster:
                 or f"nodes import the class by its name: instead of {machine_class!r} write 'module:Class' as a text"
             )
         self.directory = Path(directory)
-        self.requested_size = nodes
+        self._nodes = nodes
         self.machines: Sequence[str] = [str(MachineFlag.parse(flag)) for flag in machines]
         """The values of `--machine` for the nodes that start from now on. Empty for the key-value store."""
         self.variables = {OUTPUT_VARIABLE: str(self.directory.absolute() / OUTPUT_FILE)}
@@ -212,6 +213,18 @@ class LocalCluster:
 
     def __len__(self) -> int:
         return len(self._processes)
+
+    @property
+    def first_size(self) -> int:
+        """The number of nodes that `async with` will start at once. Raises ClusterFailed."""
+        stored = ClusterFile.read(self.directory)
+        return len(stored.nodes) if stored else self._nodes or DEFAULT_NODES
+
+    @property
+    def first_machines(self) -> Sequence[str]:
+        """The values of `--machine` with which `async with` will start the nodes. Raises ClusterFailed."""
+        stored = ClusterFile.read(self.directory)
+        return self.machines or [(stored and stored.machine) or SHORT_NAMES["kv"]]
 
     @property
     def members(self) -> tuple[int, ...]:
@@ -494,14 +507,14 @@ class LocalCluster:
 
     async def _resize(self) -> None:
         """Add or remove nodes until the cluster has the requested size."""
-        if self.requested_size is None or self.requested_size == len(self._processes):
+        if self._nodes is None or self._nodes == len(self._processes):
             return
         await self.until_serving(seconds=_RESIZE_SECONDS)
-        while len(self._processes) < self.requested_size:
+        while len(self._processes) < self._nodes:
             await self.add(seconds=_RESIZE_SECONDS)
-        if leaving := self.names[self.requested_size :]:
+        if leaving := self.names[self._nodes :]:
             await self._change(self._drain(leaving))
-        for node in reversed(range(self.requested_size, len(self._processes))):
+        for node in reversed(range(self._nodes, len(self._processes))):
             await self.remove(node)
 
     async def _drain(self, names: Sequence[str]) -> None:
@@ -575,12 +588,10 @@ class LocalCluster:
         """Read `cluster.json`, or create it for a new cluster."""
         cluster_file = ClusterFile.read(self.directory)
         if cluster_file is None:
-            cluster_file = ClusterFile.make(self.directory, self.requested_size, self._first_machine)
+            cluster_file = ClusterFile.make(self.directory, self._nodes, self._first_machine)
         elif self._is_fresh:
             self._delete_data()
-            founders = tuple(
-                NodeEntry(node.name, node.address) for node in cluster_file.nodes[: self.requested_size]
-            )
+            founders = tuple(NodeEntry(node.name, node.address) for node in cluster_file.nodes[: self._nodes])
             cluster_file = ClusterFile(FORMAT, founders, self._first_machine or cluster_file.machine)
         else:
             return cluster_file

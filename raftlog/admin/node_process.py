@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeAlias
+from typing import IO, Protocol, TypeAlias
 
 from raftlog.client.cluster_file import NodeEntry
 
@@ -24,7 +24,24 @@ _TLS_VARIABLES = ("RAFTLOG_TLS_", "RAFTLOG_TOKEN", "RAFTLOG_ACCESS")
 _STEADY_SECONDS = 10.0
 _BACKOFFS = (0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
 
-Launch: TypeAlias = Callable[[Sequence[str], Path], "subprocess.Popen[bytes]"]
+
+class Process(Protocol):
+    """The part of `subprocess.Popen` that controls a node."""
+
+    @property
+    def pid(self) -> int: ...
+
+    @property
+    def stdin(self) -> IO[bytes] | None: ...
+
+    def poll(self) -> int | None: ...
+
+    def wait(self) -> object: ...
+
+    def send_signal(self, number: int, /) -> None: ...
+
+
+Launch: TypeAlias = Callable[[Sequence[str], Path], Process]
 """Starts `raftlog` with some arguments and a log file. The process must exit when its standard input is closed."""
 
 
@@ -40,7 +57,7 @@ class NodeProcess:
         self.removed = False
         """Whether the node was removed from the cluster."""
         self._data = directory / entry.name
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
         self._started_at = 0.0
         self._log_start = 0
         self._failures = 0
@@ -144,13 +161,7 @@ def launch(arguments: Sequence[str], log: Path, variables: Mapping[str, str]) ->
 def start_module(
     module: str, arguments: Sequence[str], variables: Mapping[str, str], stdout: int, stderr: int
 ) -> "subprocess.Popen[bytes]":
-    """Run a module with this process's import path, so that it finds the user's modules, and out of reach of Ctrl-C.
-
-    TLS and access variables are dropped: they are meant for another cluster, and these nodes use loopback without
-    TLS.
-    """
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(_TLS_VARIABLES)}
-    path = os.pathsep.join(path or os.getcwd() for path in sys.path)
+    """Run a module in a new interpreter, with the environment of a node, and out of reach of Ctrl-C."""
     return subprocess.Popen(
         [
             sys.executable,
@@ -159,9 +170,19 @@ def start_module(
             module,
             *arguments,
         ],  # -P: the working directory only if it is in our path
-        env={**inherited, **variables, "PYTHONPATH": path},
+        env=node_environment(variables),
         stdin=subprocess.PIPE,
         stdout=stdout,
         stderr=stderr,
         process_group=0,
     )
+
+
+def node_environment(variables: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment for a node, with this process's import path so that the node finds the user's modules.
+
+    TLS and access variables are dropped: they are meant for another cluster, and these nodes use loopback without
+    TLS.
+    """
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(_TLS_VARIABLES)}
+    return {**inherited, **variables, "PYTHONPATH": os.pathsep.join(path or os.getcwd() for path in sys.path)}

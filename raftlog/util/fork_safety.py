@@ -55,14 +55,14 @@ class _ForkTracker:
         """Try to let gRPC shut down before a fork, and record whether it is still running."""
         if self.skip_preparation or not _TASKS.is_dir():
             return
-        self._running = _grpc_is_running()
+        self._running = is_grpc_running()
         if not self._running or self.broken:
             return
         # Closed clients keep gRPC running until they are garbage collected. If all clients are closed, gRPC's
         # threads exit shortly after a collection, and the child can use gRPC.
         gc.collect()
         until = monotonic_seconds() + _SHUTDOWN_TIMEOUT
-        while (running := _grpc_is_running()) and not _grpc_is_polled() and monotonic_seconds() < until:
+        while (running := is_grpc_running()) and not _grpc_is_polled() and monotonic_seconds() < until:
             time.sleep(0.005)
         self._running = running
 
@@ -81,7 +81,7 @@ class _ForkTracker:
             self.after_in_child()
 
 
-def _grpc_is_running() -> bool:
+def is_grpc_running() -> bool:
     for thread in _TASKS.glob("*/comm"):
         try:
             if thread.read_text().strip() in _GRPC_THREAD_NAMES:

@@ -89,7 +89,8 @@ class Developer:
     def edit(self, file, old, new):
         """Save a change as editors do, through a rename."""
         path = self.folder / file
-        assert old in (text := path.read_text()), old
+        text = path.read_text()
+        assert old in text, old
         path.with_suffix(".tmp").write_text(text.replace(old, new))
         path.with_suffix(".tmp").replace(path)
 

@@ -5,7 +5,7 @@ import re
 import shlex
 import signal
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
@@ -20,6 +20,7 @@ from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members
 from raftlog.admin.status import cluster_warnings, settled_status
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.exit_codes import CommandFailed
+from raftlog.cli.forked_nodes import forked_nodes
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.local_nodes import accept_code_option
 from raftlog.cli.machine_choice import read_directory
@@ -32,6 +33,7 @@ from raftlog.client.cluster_file import FILE, ClusterFailed
 from raftlog.core.split import public_name
 from raftlog.machine.calls import CallError
 from raftlog.machine.directory import ServedMachine
+from raftlog.machine.naming import SHORT_NAMES, MachineFlag
 from raftlog.machine.typed_machine import has_front_end
 from raftlog.transport.client.consistency import Level
 
@@ -166,11 +168,21 @@ def command(
             timing = {"election_timeout": election_timeout, "heartbeat": heartbeat}
             asyncio.run(run(cluster, invocation, machine, timing, (http_port, front_end_port), direct=direct))
         else:
-            asyncio.run(_run(cluster, invocation, with_front_end, split_first, reload=reload))
+            may_fork = not reload and _prepare_ready_made(cluster)
+            with forked_nodes(cluster) if may_fork else nullcontext():
+                asyncio.run(_run(cluster, invocation, with_front_end, split_first, reload=reload))
     except Exception as raised:
         if isinstance(error := _first_leaf(raised), ClusterFailed | ChangeNotDone | ChangeUnknown):
             raise CommandFailed(str(error)) from raised
         raise error from error.__cause__
+
+
+def _prepare_ready_made(cluster: LocalCluster) -> bool:
+    """Import the cluster's classes if all are ready-made, and return whether they are."""
+    flags = cluster.first_machines
+    if is_ready_made := all(MachineFlag.parse(flag).spec in SHORT_NAMES.values() for flag in flags):
+        find_machines(flags)
+    return is_ready_made
 
 
 def _first_leaf(error: BaseException) -> BaseException:

@@ -12,10 +12,10 @@ from raftlog.cli.reload.project import Project
 from raftlog.cli.reload.spare import Load, LoadedCode
 from raftlog.cli.reload.spares import Spares
 from raftlog.cli.terminal import print_error, print_note
-from raftlog.client.cluster_file import DEFAULT_NODES, ClusterFailed, ClusterFile
+from raftlog.client.cluster_file import ClusterFailed
 from raftlog.machine.applying.sources import BUNDLED
 from raftlog.machine.directory import ServedMachine
-from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
+from raftlog.machine.naming import MachineFlag, default_name
 from raftlog.util.waiting import WaitReporter
 
 _CLOCK_MARGIN_SECONDS = 0.05
@@ -45,10 +45,8 @@ class Reloader:
     async def launching(self) -> AsyncIterator[None]:
         """Read the code, and start the cluster's nodes with that code during the block. Raises ClusterFailed."""
         try:
-            stored = ClusterFile.read(self._cluster.directory)
-            size = self._cluster.requested_size or (len(stored.nodes) if stored else DEFAULT_NODES)
-            self._spares.fill(size, for_reload=False)
-            machines = self._cluster.machines or [(stored and stored.machine) or SHORT_NAMES["kv"]]
+            self._spares.fill(self._cluster.first_size, for_reload=False)
+            machines = self._cluster.first_machines
             self._given = len(machines)
             loaded = await self._spares.inspect(Load(LoadedCode(machines)))
             if loaded.code is None:

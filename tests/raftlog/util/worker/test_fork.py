@@ -11,6 +11,6 @@ from raftlog.util.worker.fork import run_in_fork
 def test_a_fork_does_not_wait_for_grpc_to_stop_and_does_not_use_it(monkeypatch):
     """Shrinking forks for each attempt, and would run out of time in a process that has a client."""
     inspections = []
-    monkeypatch.setattr(fork_safety, "_grpc_is_running", lambda: inspections.append(True))
+    monkeypatch.setattr(fork_safety, "is_grpc_running", lambda: inspections.append(True))
     assert run_in_fork(fork_safety.grpc_works, bool, 60) is False
     assert not inspections
