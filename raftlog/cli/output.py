@@ -1,7 +1,6 @@
 """Printing of results to standard output, as text or JSON."""
 
 import json
-import shutil
 import sys
 from datetime import UTC, datetime
 from pathlib import Path
@@ -40,6 +39,8 @@ def utc_date(at: Micros) -> str:
 
 def typed_command() -> str:
     """Return how the user can invoke this program: `raftlog` if it is on PATH, otherwise the path as typed."""
+    import shutil  # with its compression modules, for which `kv get` should not wait
+
     typed = Path(sys.argv[0])
     if typed.name != "raftlog":
         return "raftlog"

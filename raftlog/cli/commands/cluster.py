@@ -214,8 +214,9 @@ async def _run(
             await until_serving(cluster)
             # The directory may hold state machines that no flag names.
             served = await _front_end_machines(cluster, with_front_end)
-            await cluster.set_own_front_ends(_need_own_port(served))
-            await until_serving(cluster)
+            if sorted(own_ports := _need_own_port(served)) != cluster.own_front_ends:
+                await cluster.set_own_front_ends(own_ports)
+                await until_serving(cluster)
             async with Operator() as operator:
                 if split_first is not None:
                     await split_first(Members(operator, cluster.addresses))
@@ -287,6 +288,9 @@ async def _list_machines(cluster: LocalCluster, level: Level = Level.LINEARIZABL
 
 async def _front_end_machines(cluster: LocalCluster, with_front_end: Sequence[str]) -> list[ServedMachine]:
     """Return the cluster's `Topics` state machines, and those named in `with_front_end`, oldest first."""
+    views = group_views(await cluster.statuses())
+    if not with_front_end and len(views) == 1 and views[0].machine in _EXAMPLES:  # saves importing the client
+        return []
     machines = await _list_machines(cluster)
     return [machine for machine in machines if _TOPICS in machine.classes or machine.name in with_front_end]
 

@@ -1,15 +1,12 @@
-"""The commands `raftlog kv export` and `raftlog kv import`."""
+"""The commands `raftlog kv export` and `raftlog kv import`. They import their tools late, as every `kv` loads them."""
 
-import gzip
 import math
 import os
-import shutil
 import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from tempfile import NamedTemporaryFile, TemporaryFile
 from typing import Any, BinaryIO, cast
 
 import click
@@ -19,7 +16,6 @@ from statemachines.cli_arguments import KEY, TextCommand, milliseconds
 from statemachines.kv import MAX_TTL, KeyValue
 from statemachines.kv.cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines
 from statemachines.kv.cli.output import keys_text, progress_bar
-from statemachines.kv.cli.transfer import INVALID, WARNINGS, ExportFailed, Import, StoreExport
 
 
 @click.command(cls=TextCommand)
@@ -44,6 +40,10 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
 
     Other clients may write meanwhile. Each shard has its own instant. The keys pass through a file in TMPDIR.
     """
+    from tempfile import TemporaryFile
+
+    from statemachines.kv.cli.transfer import ExportFailed, StoreExport
+
     if raftlog.json and output == "-":
         raise click.UsageError("--json prints a summary, so name a file for the keys with --output")
     counts = Counter[str]()
@@ -113,6 +113,11 @@ def import_(
     flags, namespaces and partitions are not carried over. A key that is not UTF-8, has more than 1,024 bytes, or
     exceeds 1 MiB together with its value rejects the file.
     """
+    import shutil
+    from tempfile import TemporaryFile
+
+    from statemachines.kv.cli.transfer import INVALID, WARNINGS, Import
+
     if lease_ttl is not None and math.isfinite(lease_ttl):
         lease_ttl = milliseconds(lease_ttl)
         if lease_ttl > MAX_TTL:
@@ -155,6 +160,9 @@ def import_(
 @contextmanager
 def _output(raftlog: Invocation, name: str) -> Iterator[BinaryIO]:
     """Open the target of an export. A regular file is replaced only if the block succeeds."""
+    import gzip
+    from tempfile import NamedTemporaryFile
+
     if name == "-":
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
