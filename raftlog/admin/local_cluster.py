@@ -341,7 +341,6 @@ class LocalCluster:
         exits.
         """
         pending, starts, waiting = list(nodes), _StartProgress(), WaitReporter(self._on_event)
-        began = monotonic_seconds()
         while True:
             asked_at = monotonic_seconds()
             statuses = await self._ask_statuses()
@@ -354,8 +353,7 @@ class LocalCluster:
                 return pending
             waiting.report("; ".join(describe_start(self.names[node], statuses[node]) for node in pending))
             # Poll less often when the nodes are slow to respond.
-            pause = _QUICK_POLL_SECONDS if asked_at < began + QUIET_SECONDS else _POLL_SECONDS
-            await asyncio.sleep(pause + min(monotonic_seconds() - asked_at, 1.0))
+            await asyncio.sleep(_POLL_SECONDS / 2 + min(monotonic_seconds() - asked_at, 1.0))
 
     # -- kill, restart, add and remove nodes
 

@@ -7,6 +7,7 @@
 - `output`, `terminal`, `waits`: text, JSON, tables, progress bars, and what a command is waiting for.
 - `machines`, `machine_choice`: importing state machine classes, and selecting one of a cluster's state machines.
 - `node_output`, `reload`: what `raftlog cluster` shows of the user's code, and its `--reload`.
+  `forked_nodes`: its quick start.
 - `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.
 - `local_nodes`, `stopped_node`: access to the nodes of `raftlog cluster` and to a stopped node's data directory.
 - `demo`: the failover demo. `failpoints`: fault injection for tests.

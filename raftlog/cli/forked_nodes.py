@@ -14,15 +14,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from pathlib import Path
-from typing import BinaryIO, NoReturn
+from typing import BinaryIO, NamedTuple, NoReturn
 
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.admin.node_process import Process, node_environment
 from raftlog.util.fork_safety import is_grpc_running
 from raftlog.util.worker.process import read_frame, write_frame
 
-_Start = tuple[Sequence[str], str, Mapping[str, str]]
-"""The arguments, the log file and the environment of a node."""
+
+class _Start(NamedTuple):
+    arguments: Sequence[str]
+    log: str
+    environment: Mapping[str, str]
 
 
 @contextmanager
@@ -44,7 +47,7 @@ def forked_nodes(cluster: LocalCluster) -> Iterator[None]:
             return new_interpreter(arguments, log)
         fork = forks.pop()
         with suppress(BrokenPipeError):  # the cluster reports the exit
-            write_frame(fork.stdin, (arguments, str(log), node_environment(cluster.variables)))
+            write_frame(fork.stdin, _Start(arguments, str(log), node_environment(cluster.variables)))
             fork.stdin.flush()
         return fork
 

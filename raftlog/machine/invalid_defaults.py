@@ -22,7 +22,7 @@ from msgspec.msgpack import decode, encode
 
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder
 from raftlog.machine.values.nodes import walk_type
-from raftlog.machine.values.type_tree import is_native
+from raftlog.machine.values.type_tree import is_native, msgspec_tree
 
 _WithFields = shapes.StructType | shapes.DataclassType | shapes.NamedTupleType
 _forbidden_by_class: dict[type, dict[str, bytes]] = {}
@@ -44,7 +44,7 @@ class ForbiddenDefaults:
         self._nested = {
             at: node
             for at, field in enumerate(self._fields)
-            if _has_forbidden_defaults(node := shapes.type_info(field.type))
+            if _has_forbidden_defaults(node := msgspec_tree(field.type))
         }
         self._decoders = [decoder(field.type, ARGUMENTS) for field in self._fields] if self else []
 
@@ -94,7 +94,7 @@ def lenient_decoder(annotation: Any) -> Callable[[bytes], Any]:
 
 
 def _lenient(annotation: Any, strict: Callable[[Any], Any]) -> Callable[[bytes], Any]:
-    if not _has_forbidden_defaults(node := shapes.type_info(annotation)):
+    if not _has_forbidden_defaults(node := msgspec_tree(annotation)):
         return strict
     return lambda data: strict(_omit(node, Raw(data)))
 

@@ -119,6 +119,11 @@ def is_native(annotation: Any) -> bool:
     return _native_tree(annotation) is not None
 
 
+def msgspec_tree(annotation: Any) -> shapes.Type:
+    """Return what `msgspec.inspect.type_info` does, from the cache if the annotation is native."""
+    return _native_tree(annotation) or shapes.type_info(annotation)
+
+
 def _native_tree(annotation: Any) -> shapes.Type | None:
     def is_safe(node: shapes.Type, ancestors: tuple[int, ...]) -> bool:
         if isinstance(node, _NOT_NATIVE) or id(node) in ancestors:

@@ -4,7 +4,7 @@ import pytest
 
 from jepsen_like import UnseenExceptionWarning, simulate
 from jepsen_like.real.raft_cluster import raft_cluster
-from raftlog import CallUnknown
+from raftlog import CallUnknown, MachineFault
 from tests.jepsen_like.injection.machines import Faulty, Mailer
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 
@@ -28,12 +28,14 @@ def test_with_a_replay(raft_cluster):
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_on_real_nodes(tmp_path):
+def test_on_real_nodes(tmp_path, capsys):
     with raft_cluster(tmp_path, machine=[Faulty, Mailer]) as cluster:
         with cluster.client(deadline=60, machine="faulty") as client:
             client.call(Faulty.set)
             client.machine("mailer").call(Mailer.emit)
             cluster.advance_time("1h")
+            with pytest.raises(MachineFault, match=r"KeyError: 'in the timer' \(injection/machines.py line"):
+                client.call(Faulty.lapse)
         app = cluster.application()
         with app.client(deadline=60, machine="faulty") as client:
             client.call(Faulty.set)
@@ -46,6 +48,7 @@ def test_on_real_nodes(tmp_path):
     assert text.count("Faulty.session_ended raised KeyError") == 1
     assert "the lost response to app's lapse() was a fault" in text
     assert text.count('raise KeyError("in the handler")') == 1
+    assert capsys.readouterr().out.count("the handler mail failed") == 1
 
 
 @pytest.mark.real

@@ -1,4 +1,4 @@
-"""`raftlog cluster --reload` in a real terminal: an edit needs only saving, and changes nothing that was acknowledged."""
+"""`raftlog cluster --reload` in a real terminal: saving is enough, and changes nothing that was acknowledged."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
