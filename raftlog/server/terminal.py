@@ -147,13 +147,15 @@ class _Breakpoints:
         if (debugger := self._open) is not None and debugger.thread is threading.current_thread():
             debugger.set_trace(frame)
             return
-        if (run := current_first_run()) is None and observer.show is not None:
+        if (run := current_first_run()) is None:
+            if observer.show is None:
+                self._report_skipped(place)
             return
         with ExitStack() as session:
             session.enter_context(self._in_use)
             observer.stopped_at = place
             session.callback(setattr, observer, "stopped_at", "")
-            if run is None or (terminal := self._open_terminal(session)) is None:
+            if (terminal := self._open_terminal(session)) is None:
                 self._report_skipped(place)
                 return
             session.callback(setattr, self, "_open", None)

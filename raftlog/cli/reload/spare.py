@@ -5,6 +5,8 @@ output is a socket, which also brings the node's HTTP socket. The process exits 
 """
 
 import gc
+import io
+import linecache
 import os
 import socket
 import sys
@@ -131,6 +133,14 @@ def main() -> None:
         return
     with first_run(request.shows_output):
         loaded = load(request)
+    for source in loaded.code.sources if loaded.code else ():
+        # Tracebacks and pdb must show the running text, also after the file has changed. None: never read it again.
+        linecache.cache[source.file] = (
+            len(source.text),
+            None,
+            io.StringIO(source.text).readlines(),
+            source.file,
+        )
     with channel:
         if not request.code.codes:
             with channel.makefile("wb") as responses:
