@@ -46,7 +46,7 @@ from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, 
 from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable
 from raftlog.server import BadMachine, load_machine
-from raftlog.util.clock import SystemClock
+from raftlog.util.clock import SystemClock, keep_time_running
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
 
 T = TypeVar("T")
@@ -531,6 +531,7 @@ def node_environment() -> dict[str, str]:
 def _event_loop() -> Iterator[asyncio.AbstractEventLoop]:
     """Run a new event loop in a background thread for the duration of a `with` block."""
     loop = asyncio.new_event_loop()
+    keep_time_running(loop)
     thread = threading.Thread(target=partial(_run_loop, loop), name="raft cluster", daemon=True)
     thread.start()
     try:

@@ -4,6 +4,8 @@ Each node is a `NodeProcess`, which exits when its parent does. `raftlog cluster
 """
 
 import asyncio
+import fcntl
+import os
 import re
 import shutil
 import signal
@@ -177,6 +179,7 @@ class LocalCluster:
         self.machines = self.machines or list(filter(None, [cluster_file.machine]))
         self._processes = [NodeProcess(self.directory, entry) for entry in cluster_file.nodes]
         async with AsyncExitStack() as stack:
+            stack.callback(os.close, self._lock_directory(fcntl.LOCK_SH))
             stack.push_async_callback(self._stop_all)
             await stack.enter_async_context(self._operator)
             for node in self._processes:
@@ -413,12 +416,17 @@ class LocalCluster:
         self._write_cluster_file()
 
     async def _until_may_stop(self, name: str, seconds: float) -> None:
-        waiting = WaitReporter(self._on_event)
-        verdict, _ = await wait_for_verdict(
-            self._operator, self.addresses, [name], wait=seconds, on_wait=waiting.report
-        )
-        if not (verdict.may_stop or verdict.is_permanent):
-            raise ClusterFailed(str(verdict))
+        deadline, waiting = monotonic_seconds() + seconds, WaitReporter(self._on_event)
+        while True:
+            verdict, answers = await wait_for_verdict(self._operator, self.addresses, [name])
+            if verdict.may_stop or verdict.is_permanent:
+                return
+            if monotonic_seconds() > deadline:
+                raise ClusterFailed(str(verdict))
+            replies = (answer for answer in answers.values() if isinstance(answer, StatusReply))
+            causes = [f"{reply.name}: {problem}" for reply in replies for problem in reply.impairments]
+            waiting.report(". ".join([str(verdict), *causes[:1]]))
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def restart_together(self, nodes: Sequence[int]) -> None:
         """Stop some nodes in good order, whatever that does to the majority, start them, and wait until they respond.
@@ -429,7 +437,14 @@ class LocalCluster:
         for node in nodes:
             self.kill(node, signal.SIGTERM)
         for node in nodes:
-            await self.gone(node)
+            try:
+                async with asyncio.timeout(_STOP_SECONDS):
+                    await self.gone(node)
+            except TimeoutError:
+                self._on_event(
+                    f"{self.names[node]} has not stopped within {_STOP_SECONDS:g} s, and is killed"
+                )
+                self._processes[node].kill()
             self._start(self._processes[node])
         await self._until_answering(nodes)
 
@@ -603,8 +618,26 @@ class LocalCluster:
             raise ClusterFailed(
                 f"nothing was deleted, because {running[0]} runs in {self.directory}: stop it first"
             )
-        for path in paths:
-            shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+        lock = self._lock_directory(fcntl.LOCK_EX)  # a running cluster's nodes may be between two starts
+        try:
+            for path in paths:
+                shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
+        finally:
+            os.close(lock)
+
+    def _lock_directory(self, kind: int) -> int:
+        """Return a descriptor that holds a lock on the directory: shared to run nodes, or exclusive to delete them."""
+        descriptor = os.open(self.directory, os.O_RDONLY)
+        try:
+            fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(descriptor)
+            raise ClusterFailed(
+                f"nothing was changed, because {self.directory} is in use: stop its cluster first"
+            ) from None
+        except OSError:  # some network file systems lock no directories. The nodes' own locks remain
+            pass
+        return descriptor
 
     @contextmanager
     def _changing_class(self, cluster_file: ClusterFile) -> Iterator[None]:
@@ -709,7 +742,7 @@ def describe_start(name: str, status: StatusReply | None) -> str:
     if status is None:
         return f"{name} does not respond yet"
     if (start := read_start(status)) is not None:
-        return f"{name} {start}"
+        return ": ".join([f"{name} {start}", *status.impairments[:1]])
     return f"{name}: {next(iter(status.impairments), '') or status.why_not_ready or 'it knows no leader'}"
 
 

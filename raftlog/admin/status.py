@@ -292,7 +292,7 @@ def _different_runtimes(answers: NodeStatuses) -> Iterator[str]:
 
 def _group_warnings(view: GroupView, first: GroupView) -> Iterator[str]:
     """Yield the warnings about one group. `first` is the view of group 0."""
-    yield from _waiting_versions(view)
+    yield from waiting_versions(view)
     yield from _different_code(view)
     yield from _silent_voters(view)
     yield from _clock_warnings(view)
@@ -304,7 +304,7 @@ def _group_warnings(view: GroupView, first: GroupView) -> Iterator[str]:
         yield f"a change of members is under way, so keep leaving nodes running: {pending}"
 
 
-def _waiting_versions(view: GroupView) -> Iterator[str]:
+def waiting_versions(view: GroupView) -> Iterator[str]:
     """Yield a warning for each version that an upgrade has not raised yet, naming the members that hold it back."""
     if not view.replicas:
         return

@@ -15,6 +15,7 @@ from raftlog.archive.archive import Archive
 from raftlog.archive.errors import ArchiveError
 from raftlog.archive.reading.past import Past
 from raftlog.machine.calls import CallError
+from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.worker import ParentProcess
 from raftlog.util.worker.process import lower_priority
 
@@ -38,6 +39,7 @@ def main() -> None:
                 node.send(past.read(query))
             except (CallError, ArchiveError) as error:
                 node.send(str(error))
+    exit_despite_threads(0)
 
 
 def _first_readable(places: list[str], cluster: int) -> Archive:

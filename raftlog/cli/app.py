@@ -16,6 +16,7 @@ from raftlog import __version__
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
 from raftlog.cli.plugins import _BUNDLED_PLUGINS, plugin_command, plugins
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
+from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import printable
 
 # `--help` and `--version` must not wait for asyncio and the client, so the functions below import what they need.
@@ -157,7 +158,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
         from raftlog.util.process_limits import enlarge_main_stack
 
         enlarge_main_stack()
-    sys.exit(run(words))
+    code = run(words)
+    if words and words[0] in _OWN_COMMANDS:  # those of other packages may rely on their threads
+        exit_despite_threads(code)
+    sys.exit(code)
 
 
 def run(arguments: list[str]) -> int:

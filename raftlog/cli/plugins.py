@@ -1,5 +1,6 @@
 """Discovery and loading of plugins: the subcommands that other packages add to `raftlog`, such as `kv`."""
 
+from pkgutil import resolve_name
 from typing import Any
 
 import click
@@ -29,8 +30,6 @@ def plugins() -> dict[str, str]:
 
 def plugin_command(name: str) -> click.Command | None:
     """Import the plugin command with this name and add the shared flags to it. Return None if none exists."""
-    from pkgutil import resolve_name
-
     from raftlog.cli.invocation import Invocation, add_connection_flags
     from raftlog.util.worker.machine_import import import_bundled
 

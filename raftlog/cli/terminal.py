@@ -22,7 +22,8 @@ class _Console(Console):
 def output_console() -> Console:
     """Return a console for standard output. Tables may exceed the terminal's width, so no number is cut off."""
     console = _Console(highlight=False, soft_wrap=True, markup=False, emoji=False)
-    console.width = max(console.width, _TABLE_WIDTH)
+    # A dumb terminal would ignore a width without a height.
+    console.size = max(console.width, _TABLE_WIDTH), console.height
     return console
 
 

@@ -176,7 +176,9 @@ class Machine(StateMachine):
         cls.name = cls.__dict__.get("name", cls.__name__)
         _yield_later_names(cls)
         methods = machine_methods(cls)
-        is_deferred = _Deferred.is_enabled and cls.__module__.startswith(_READY_MADE)
+        # Another hook, such as that of `SqlMachine`, may change the methods after their codecs are built.
+        hooks = [base for base in cls.__mro__[1:] if "__init_subclass__" in vars(base)]
+        is_deferred = _Deferred.is_enabled and cls.__module__.startswith(_READY_MADE) and hooks[0] is Machine
         for method in methods.values():
             method._owner = method._owner or cls
             if not is_deferred:

@@ -45,6 +45,7 @@ from raftlog.core.ready import (
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
+from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.outbox import HandlerStatus
@@ -955,7 +956,7 @@ class Replica:
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"
             if self.applier.deployment is not None and self.applier.deployment.code.id:
                 remedy = "correct it, and deploy again"
-            yield f"{failed}; {serves}: {remedy} (`raftlog docs class-upgrades#a-migration-that-fails`)"
+            yield f"{failed}; {serves}: {remedy} ({MIGRATION_MANUAL})"
         if self.apply_queue.reports.session_cleanup_warning:
             yield self.apply_queue.reports.session_cleanup_warning
         if self.snapshot_schedule.restore_warning:

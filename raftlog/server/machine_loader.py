@@ -108,7 +108,7 @@ def _import_module(spec: str, name: str) -> object:
             raise MissingClass(
                 why_not_importable(spec)
                 or f"state machine {spec!r}: there is no module {error.name!r}; run from the directory "
-                "that holds it, or install it"
+                "that holds it, name that directory in PYTHONPATH, or install it"
             ) from error
         raise BadMachine(
             f"state machine {spec!r}: its module needs {error.name!r}, which is not installed"

@@ -39,6 +39,7 @@ from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayR
 from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
+from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded, load_machine_factory
 
@@ -439,6 +440,7 @@ def main() -> None:
             gc.collect()
             if not gc.get_freeze_count():  # or the collection after each request would scan all modules
                 gc.freeze()
+    exit_despite_threads(0)
 
 
 def _scratch(spec: VersionSpec) -> Path | None:

@@ -5,20 +5,20 @@ import sys
 import time
 from typing import TYPE_CHECKING, Protocol
 
-from raftlog.core.ids import Micros
-
-if TYPE_CHECKING:
+if TYPE_CHECKING:  # `import raftlog` loads this module, and `raftlog --help` needs neither
     import asyncio
+
+    from raftlog.core.ids import Micros
 
 
 class Clock(Protocol):
     """A source of monotonic time, wall-clock time and entropy."""
 
-    def monotonic(self) -> Micros:
+    def monotonic(self) -> "Micros":
         """Return the microseconds of a clock that never goes back and keeps running while the host is suspended."""
         ...
 
-    def wall(self) -> Micros:
+    def wall(self) -> "Micros":
         """Return the microseconds since the Unix epoch. The wall clock may jump in either direction."""
         ...
 
@@ -35,10 +35,10 @@ class SystemClock:
 
     _source = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
-    def monotonic(self) -> Micros:
+    def monotonic(self) -> "Micros":
         return time.clock_gettime_ns(self._source) // 1000
 
-    def wall(self) -> Micros:
+    def wall(self) -> "Micros":
         return time.time_ns() // 1000
 
     def entropy(self) -> int:

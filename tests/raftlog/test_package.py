@@ -73,6 +73,24 @@ def test_a_ready_made_class_with_deferred_tables_behaves_like_any_other() -> Non
     )
 
 
+@pytest.mark.medium
+def test_deferring_changes_no_call_of_any_ready_made_class() -> None:
+    describe = (
+        "from raftlog.machine.naming import SHORT_NAMES\n"
+        "from pkgutil import resolve_name\n"
+        "for machine in map(resolve_name, SHORT_NAMES.values()):\n"
+        "    for call in (*machine._commands.calls.values(), *machine._queries.calls.values()):\n"
+        "        print(repr((call.where, call.owner, call.version, call.names, call.run.__code__.co_name, "
+        "machine.checked_from)).replace(' ', ''))"
+    )
+    deferring = "from raftlog.machine.typed_machine import defer_ready_made_tables as defer; defer()\n"
+    eager, deferred = (
+        {line for line in modules_after(start + describe) if "(" in line} for start in ("", deferring)
+    )
+    assert len(eager) > 100
+    assert deferred == eager
+
+
 def test_the_package_and_the_changelog_have_the_version() -> None:
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     assert changelog.partition("\n## ")[2].startswith(f"{raftlog.__version__}\n")

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
@@ -35,6 +34,7 @@ from raftlog.admin.redundancy import wait_for_verdict
 from raftlog.core.ids import GroupId
 from raftlog.machine.naming import MachineFlag, spec_of_class, why_not_importable
 from raftlog.server import BadMachine, load_machine
+from raftlog.util.clock import monotonic_seconds
 
 if TYPE_CHECKING:
     from jepsen_like.real.application.proxies import ApplicationProxies
@@ -70,7 +70,7 @@ class FaultController:
     def __init__(self, cluster: ProcessCluster, names: NodeNames) -> None:
         self.cluster = cluster
         self._names = names
-        self.timeline = Timeline(time.monotonic)
+        self.timeline = Timeline(monotonic_seconds)
         self.active: list[Injection] = []
         self.applications: dict[str, ApplicationProxies] = {}
         self.is_upgraded = False

@@ -34,6 +34,7 @@ from raftlog.machine.undo import CommandIds, OriginalRun, UndoneRun
 from raftlog.upgrade.diff import Differ, Difference
 from raftlog.upgrade.replay import Answer, answer_of
 from raftlog.upgrade.schema import Schema, schema_of
+from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
 
 T = TypeVar("T")
@@ -314,6 +315,7 @@ def main() -> None:
                 parent.send(_Reply(msgspec.msgpack.encode(value)))
     except ArchiveError as error:
         parent.send(_Reply(failed=str(error)))
+    exit_despite_threads(0)
 
 
 def _differing_outcomes(

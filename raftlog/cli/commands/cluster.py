@@ -62,7 +62,11 @@ _EXAMPLES = {
     help="Where the nodes keep their data; the same directory starts the same cluster again.",
 )
 @click.option("--machine", multiple=True, help=f"{MACHINES_HELP}  [default: the key-value store]")
-@click.option("--reload", is_flag=True, help="Deploy your files whenever you save one. The data is kept.")
+@click.option(
+    "--reload",
+    is_flag=True,
+    help="Deploy your files whenever you save one. The data is kept. Not with --faults.",
+)
 @click.option("--fresh", is_flag=True, help="Delete the data of the cluster in --dir, and start empty.")
 @layout_options
 @click.option("--election-timeout", type=ELECTION_TIMEOUT, help="Milliseconds; see `raftlog serve`.")
@@ -353,6 +357,9 @@ async def until_serving(cluster: LocalCluster) -> None:
         except (ReplayDiffers, CodeRejected) as halted:  # `raftlog accept` needs the nodes to keep running
             if str(halted) != last_difference:
                 print_note(last_difference := str(halted))
+                print_note(
+                    "waiting: nothing may be served until you correct that. --fresh starts without data"
+                )
             await asyncio.sleep(1)
         except ClusterFailed as failed:  # the supervisor restarts the node
             print_note(f"{failed}; still waiting")

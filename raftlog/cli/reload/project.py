@@ -5,12 +5,14 @@ import asyncio
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from enum import Enum
 from importlib.util import decode_source
 from itertools import islice
 from pathlib import Path
 
 from raftlog.client.cluster_file import FILE, ClusterFailed
 from raftlog.machine.applying.sources import Source
+from raftlog.util.syntax_trees import parse_source
 
 _MAX_FOLDERS = 2_000
 """Limits the search in a working directory such as the home directory. The class's own folders are always watched."""
@@ -58,7 +60,9 @@ class Project:
         while True:
             # The callback runs once the watch has begun, and finds what was saved before that.
             asyncio.get_running_loop().call_soon(self._compare_files)
-            self._folders = {*package_folders(self.roots), *self._own_folders()}
+            # For a folder that is missing, the nearest parent reports its return.
+            wanted = (*package_folders(self.roots), *self._own_folders())
+            self._folders = {next(filter(Path.is_dir, (each, *each.parents))) for each in wanted}
             self._is_outdated.clear()
             try:
                 async for changes in awatch(
@@ -86,10 +90,12 @@ class Project:
         )
         return {file.parent for file in files if file.parent.is_dir()}
 
-    def _is_relevant(self, change: object, path: str) -> bool:
+    def _is_relevant(self, change: Enum, path: str) -> bool:
         file = Path(path)
         is_module = file.suffix == ".py" and not file.name.startswith(".")
-        return is_module or (file in self._folders) != _may_be_package(file)
+        leads_to_root = any(Path(root).is_relative_to(file) for root in self.roots)
+        is_folder = leads_to_root or file in self._folders or _may_be_package(file)
+        return is_module or (is_folder and change.name != "modified")
 
     def _compare_files(self) -> None:
         for source in self._sources:
@@ -132,7 +138,7 @@ def find_classes(roots: Sequence[str], names: Sequence[str], changed_after: floa
                     continue
                 module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
                 classes = (
-                    each for each in ast.parse(file.read_bytes()).body if isinstance(each, ast.ClassDef)
+                    each for each in parse_source(file.read_bytes()).body if isinstance(each, ast.ClassDef)
                 )
                 found[file] = [f"{module}:{each.name}" for each in classes if set(names) & _names_of(each)]
     return [spec for specs in found.values() for spec in specs]

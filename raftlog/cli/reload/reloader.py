@@ -6,20 +6,26 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from raftlog.admin.deployments import why_not_in_force
+from raftlog.admin.group_view import group_views
 from raftlog.admin.local_cluster import LocalCluster
+from raftlog.admin.status import waiting_versions
 from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.reload.project import Project
 from raftlog.cli.reload.spare import Load, LoadedCode
 from raftlog.cli.reload.spares import Spares
 from raftlog.cli.terminal import print_error, print_note
 from raftlog.client.cluster_file import ClusterFailed
+from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.machine.applying.sources import BUNDLED
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.naming import MachineFlag, default_name
+from raftlog.util.syntax_trees import parse_source
+from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.waiting import WaitReporter
 
 _CLOCK_MARGIN_SECONDS = 0.05
 """The timestamps of files come from a coarser clock."""
+_POLL_SECONDS = 0.05
 _DEPLOY_SECONDS = 3600.0
 """The limit for each step of a deployment, which may wait for a large state or for a debugger."""
 
@@ -100,10 +106,15 @@ class Reloader:
                 print_note("the files have the running code again")
             self._has_failed = False
             return
-        changed = [source.file for source in new.sources if source not in old.sources]
-        print_note(
-            f"reloading {', '.join(map(self._project.short_name, changed)) or ', '.join(new.machines)}"
-        )
+        changed = [source for source in new.sources if source not in old.sources]
+        try:  # a module that a command imports would otherwise fail only in that command
+            for source in changed:
+                parse_source(source.text, source.file)
+        except (SyntaxError, ValueError) as error:
+            self._report_failure(traceback_lines(error.with_traceback(None)), "save the correction")
+            return
+        files = ", ".join(self._project.short_name(source.file) for source in changed)
+        print_note(f"reloading {files or ', '.join(new.machines)}")
         for before, now in zip(wanted.machines, new.machines, strict=True):
             if before != now:
                 print_note(f"{before} is now {now}")
@@ -122,8 +133,24 @@ class Reloader:
             return
         self._has_failed = False
         self._project.follow(new.sources)
+        problems = await self._until_migrated()
         self._output.flush()
+        if problems:
+            print_error(*problems, "not reloaded completely: the migration has failed")
+            return
         print_note(f"reloaded in {time.monotonic() - began:.1f} s")
+
+    async def _until_migrated(self) -> list[str]:
+        """Wait until every group runs the `version` of its new class, and describe the migrations that have failed."""
+        waiting = WaitReporter(print_note)
+        while True:
+            statuses = list(filter(None, await self._cluster.statuses()))
+            failed = (text for status in statuses for text in status.impairments if MIGRATION_MANUAL in text)
+            pending = [text for view in group_views(statuses) for text in waiting_versions(view)]
+            if (problems := list(dict.fromkeys(failed))) or not pending or self._project.saved.is_set():
+                return problems
+            waiting.report(pending[0])
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _inspect(self, wanted: LoadedCode) -> LoadedCode | None:
         """Import the files. Return None if that has failed, or if a file was saved again meanwhile."""

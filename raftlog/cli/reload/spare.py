@@ -81,6 +81,7 @@ class Serve(msgspec.Struct, frozen=True):
 
 def load(request: Load) -> Loaded:
     """Import the classes, following those that have moved."""
+    sys.path.insert(0, os.getcwd())  # as `raftlog serve` does
     pin_for_good(request.code.sources)
     flags, classes = [], list[type[StateMachine]]()
     names: Mapping[int, str] = dict(enumerate(request.code.names))

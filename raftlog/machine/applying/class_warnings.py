@@ -16,6 +16,7 @@ from typing import Any, Final
 from raftlog.machine.applying.fingerprint import always_imported
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine
+from raftlog.util.syntax_trees import parse_source
 
 _MUTABLE: Final = (list, dict, set, collections.deque, itertools.count)
 _MUTATORS: Final = frozenset((
@@ -45,7 +46,7 @@ def _methods_of(cls: type, text: str) -> list[ast.FunctionDef]:
     """Return the method definitions of a top-level class. Its name may also belong to its predecessor, further up."""
     with suppress(SyntaxError, ValueError, RecursionError):
         if getattr(sys.modules.get(cls.__module__), cls.__qualname__, None) is cls:
-            for statement in reversed(ast.parse(text).body):
+            for statement in reversed(parse_source(text).body):
                 if isinstance(statement, ast.ClassDef) and statement.name == cls.__qualname__:
                     return [member for member in statement.body if isinstance(member, ast.FunctionDef)]
     return []

@@ -18,6 +18,7 @@ from pathlib import Path
 import xxhash
 
 from raftlog.machine.applying.sources import BUNDLED, sources_of
+from raftlog.util.syntax_trees import parse_source
 
 _MAX_NAME_LENGTH = 200
 _MAX_HASHED_BYTES = 16 << 20
@@ -68,7 +69,7 @@ def _version_of(package: str) -> str:
 def _strings_in(source: str) -> Iterator[str]:
     """Yield the string literals that could name a variable or a file."""
     with suppress(SyntaxError, ValueError, RecursionError):
-        for node in ast.walk(ast.parse(source)):
+        for node in ast.walk(parse_source(source)):
             if isinstance(node, ast.Constant) and isinstance(text := node.value, str):
                 if 0 < len(text) <= _MAX_NAME_LENGTH and text.isprintable():
                     yield text

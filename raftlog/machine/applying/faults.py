@@ -17,6 +17,8 @@ from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
 from raftlog.util.tracebacks import describe_with_line
 
+MIGRATION_MANUAL = "`raftlog docs class-upgrades#a-migration-that-fails`"
+"""Part of the warning about a failed migration, by which a reload recognizes that warning."""
 ANSWERS_ALL_FAULTS = 2
 """The feature level from which nearly every exception becomes the result FAULT.
 

@@ -20,6 +20,8 @@ from types import ModuleType
 
 import xxhash
 
+from raftlog.util.syntax_trees import parse_source
+
 _INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 _DEFINITION = re.compile(r"\n(?:class |def |async def |@)")
 _OWN_PACKAGES = ("raftlog", "jepsen_like")
@@ -194,8 +196,8 @@ def _parse_through_imports(source: str) -> ast.Module:
     """Parse a module up to the first definition after its last import. Parsing the rest would slow a node's start."""
     if definition := _DEFINITION.search(source, max(0, source.rfind("import"))):
         with suppress(SyntaxError):  # the match is in a string, or follows a decorator
-            return ast.parse(source[: definition.start()])
-    return ast.parse(source)
+            return parse_source(source[: definition.start()])
+    return parse_source(source)
 
 
 def _is_users_module(module: ModuleType, packages: frozenset[str]) -> bool:

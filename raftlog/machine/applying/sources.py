@@ -26,6 +26,7 @@ import xxhash
 from raftlog import __version__
 from raftlog.core.deployment import Code
 from raftlog.machine.applying.fingerprint import digest_of
+from raftlog.util.syntax_trees import parse_source
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
@@ -50,7 +51,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     def _outline(self) -> tuple[list[str], str]:
         """The names that the module may import, and its definitions without their constants."""
         try:
-            tree = ast.parse(self.text)
+            tree = parse_source(self.text)
         except (SyntaxError, ValueError, RecursionError):  # the import reports that, if it ever happens
             return [], self.text
         package = self.name if self.is_package else self.name.rpartition(".")[0]

@@ -144,10 +144,25 @@ def with_limited_cache(function: Any) -> Any:
     return CachedFunction(function) if type(function) is _LRU_CACHE else function
 
 
+def _report_assignments(cls: Any, name: str, member: _CachedProperty) -> None:
+    """Let a property see the values that its class writes straight into `__dict__`, as pydantic does."""
+    if cls.__setattr__ is object.__setattr__:
+        return
+    own = vars(cls).get("__setattr__")
+
+    def assign(self: object, attribute: str, value: object) -> None:
+        own(self, attribute, value) if own else super(cls, self).__setattr__(attribute, value)
+        if attribute == name and name in vars(self):
+            member.__set__(self, vars(self)[name])
+
+    cls.__setattr__ = assign
+
+
 def _replace_member(cls: type, name: str, member: Any) -> object | None:
     """Replace a member of a class if it caches. Return the replacement, also an earlier one, or None."""
     if type(member) is cached_property:
         member = _CachedProperty(member, cls, name)
+        _report_assignments(cls, name, member)
     elif type(member) is property and isinstance(member.fget, _LRU_CACHE):
         member = member.getter(CachedFunction(member.fget))
     else:

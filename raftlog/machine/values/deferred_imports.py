@@ -6,6 +6,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from raftlog.util.syntax_trees import parse_source
+
 T = TypeVar("T")
 
 
@@ -31,7 +33,7 @@ def _import(name: str, module: Any) -> bool:
     if module is None or hasattr(module, name):
         return False
     try:
-        source = ast.parse(inspect.getsource(module))
+        source = parse_source(inspect.getsource(module))
     except (OSError, TypeError, SyntaxError):
         return False
     for block in source.body:

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Mapping
+from datetime import datetime
 from functools import cached_property
 from typing import Any
 
@@ -99,6 +100,10 @@ def _fits(node: shapes.Type, value: Any) -> bool:
                     for field in fields
                 )
             )
+        case shapes.DateType() if isinstance(
+            value, datetime
+        ):  # a subclass, which no snapshot restores as a date
+            return False
         case _:
             return isinstance(value, _plain_classes(node))
 

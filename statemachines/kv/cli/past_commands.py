@@ -112,7 +112,7 @@ def rollback(
                 return
             result = client.call(KeyValue.roll_back_key, key, to)
             counts.update({name: getattr(result, name) for name in counts})
-            _print_rollback(raftlog, counts, result.before)
+            _print_rollback(raftlog, counts, result.before, "the same key ")
             return
         assert prefix is not None, "there is no key"
         shards = _read_diffs(client, prefix, to, None)
@@ -190,14 +190,14 @@ def _print_dry_run(raftlog: Invocation, counts: Counter[str], differences: Seque
     raftlog.answer(document, "\n".join(lines) or "no key differs")
 
 
-def _print_rollback(raftlog: Invocation, counts: Counter[str], before: int | None) -> None:
+def _print_rollback(raftlog: Invocation, counts: Counter[str], before: int | None, what: str = "") -> None:
     lines = [f"wrote {keys_text(counts['written'])}, and deleted {counts['deleted']:,}"]
     if counts["skipped"]:
         lines.append(f"skipped {keys_text(counts['skipped'])} as temporary or erased; --dry-run lists them")
     if counts["conflicts"]:
         lines.append(f"left {keys_text(counts['conflicts'])} that other clients changed meanwhile")
     if before is not None:
-        lines.append(f"to undo this, roll back --to {before}")
+        lines.append(f"to undo this, roll back {what}--to {before}")
     raftlog.answer({**counts, "dry_run": False, "before": before}, "\n".join(lines))
     if counts["conflicts"]:
         raise click.exceptions.Exit(1)

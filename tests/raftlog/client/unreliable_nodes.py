@@ -227,7 +227,7 @@ def simulated_sockets():
     """Return a context manager in which `SocketLink` uses `SimSocket`s and the event loop's time."""
     return patch.multiple(
         socket_link,
-        time=SimpleNamespace(monotonic=asyncio.get_running_loop().time),
+        monotonic_seconds=asyncio.get_running_loop().time,
         select=SimpleNamespace(poll=SimPoll, POLLIN=select.POLLIN, POLLOUT=select.POLLOUT),
         socket=SimpleNamespace(socket=SimpleNamespace(shutdown=lambda socket, how: socket.cut()), SHUT_RD=0),
     )

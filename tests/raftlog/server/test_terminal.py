@@ -62,7 +62,7 @@ def test_each_print_and_exception_is_shown_once_and_not_again_in_a_replay(tmp_pa
         )
         assert "it raised EOFError" in first.call("ask")
         first.wait_for("announcing 1", "Bell.fade failed in a timer")
-    once = ("ringing 1\n", "WARNING bell: loud 1\n", "parsing\n", "announcing 1\n", "self.volume -= 1")
+    once = ("ringing 1\n", "WARNING bell: loud 1\n", "parsing\n", "announcing 1\n", "no attribute 'volume'")
     skipped = ("skipped the breakpoint in bell.py line 18", "skipped the breakpoint in bell.py line 19")
     assert [text for text in (*once, *skipped) if first.shown.count(text) != 1] == [], first.shown
     assert "raftlog/" not in first.shown.partition("ringing")[2]

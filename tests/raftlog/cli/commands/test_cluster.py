@@ -66,6 +66,11 @@ async def test_another_class_needs_a_fresh_start_which_spares_a_running_cluster(
         with pytest.raises(ClusterFailed, match="nothing was deleted, because n1 runs"):
             async with LocalCluster(tmp_path, fresh=True):
                 pass
+        cluster.kill(0)
+        await cluster.gone(0)
+        with pytest.raises(ClusterFailed, match="is in use: stop its cluster first"):
+            async with LocalCluster(tmp_path, fresh=True):
+                pass
     (tmp_path / "notes.txt").write_text("mine")
     with pytest.raises(ClusterFailed, match=r"applied by the state machine 'KeyValue'.* with --fresh"):
         async with LocalCluster(tmp_path, machine=counter):

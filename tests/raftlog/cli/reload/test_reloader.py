@@ -1,10 +1,13 @@
 """`raftlog cluster --reload` in a real terminal: saving is enough, and changes nothing that was acknowledged."""
 
 import json
+import os
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support import ROOT
 from tests.support.developer import Developer
 from tests.support.processes import raftlog
 
@@ -87,6 +90,11 @@ def test_a_single_node_keeps_serving_the_old_code_after_each_failure(project) ->
         developer.edit("shop/core.py", "-> list[int]", "-> list[int]:")
         developer.expect("the files have the running code again")
 
+        developer.edit("shop/tax.py", "return price", "return price +")
+        developer.expect(r'tax\.py", line 2\n.*\n.*\nSyntaxError: .*\nnot reloaded')
+        developer.edit("shop/tax.py", "return price +", "return price")
+        developer.expect("the files have the running code again")
+
         developer.edit("shop/core.py", "sales", "orders")
         developer.expect("Shop.sales seems to be Shop.orders now.*\nnot reloaded")
         assert developer.call("prices") == [10]
@@ -114,3 +122,39 @@ def test_fields_and_commands_change_in_a_state_machine_after_the_first(project) 
         developer.reload("shop/models.py", "\n    note: str = ''", "")
         assert developer.call("prices") == [10, 20]
     assert developer.shown.count("warning: the new code drops Shop.sales[...].note") == 1
+
+
+LINGERING = """\
+import threading
+from raftlog import Machine, query
+
+threading.Thread(target=threading.Event().wait).start()
+
+class App(Machine):
+    version = 1
+
+    def migrate(self, old):
+        raise LookupError("no way")
+
+    @query
+    def read(self) -> int:
+        return 1
+"""
+
+
+def test_a_thread_of_the_class_a_deleted_folder_and_a_failed_migration(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}/my-src{os.pathsep}{ROOT}")
+    (folder := tmp_path / "my-src").mkdir()
+    (folder / "app.py").write_text(LINGERING)
+    with Developer(tmp_path, "--machine", "app:App", "--reload", "--nodes", "1") as developer:
+        shutil.rmtree(folder)
+        developer.expect("there is no module 'app'.*\nnot reloaded")
+        folder.mkdir()
+        (folder / "app.py").write_text(LINGERING.replace("return 1", "return 2"))
+        developer.expect("reloaded in")
+        assert developer.call("read") == 2
+        successor = "Old = App\nclass App(Old, predecessor=Old):\n    version = 2\n"
+        developer.edit("my-src/app.py", "return 2\n", f"return 2\n{successor}")
+        developer.expect("LookupError: no way(.*\n)+not reloaded completely")
+    assert "exiting without these threads" in (tmp_path / "data/n1.log").read_text()
+    assert developer.finish() == 0

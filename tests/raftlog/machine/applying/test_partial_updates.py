@@ -4,7 +4,7 @@ import dataclasses
 import json
 import traceback
 from dataclasses import dataclass, replace
-from datetime import date
+from datetime import UTC, date, datetime
 from enum import Enum
 from typing import Annotated, Any, NamedTuple
 
@@ -20,6 +20,9 @@ from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.calls import decode_arguments, decode_result, result_json
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.result import Kind
+from raftlog.machine.values.codec import Mismatch
+from raftlog.machine.values.field_values import FieldType
+from raftlog.machine.values.type_tree import type_tree
 from tests.support.logs import Log, sessionless
 
 
@@ -186,6 +189,12 @@ def test_an_incomplete_dict_fails_in_its_line_and_changes_nothing(way):
     assert "missing required field `street`" in str(fault.cause)
     assert "update" in [frame.name for frame in traceback.extract_tb(fault.cause.__traceback__)]
     assert node.snapshot() == before
+
+
+def test_a_datetime_is_no_date():
+    [field] = [each for each in type_tree(User).fields if each.name == "born"]
+    with pytest.raises(Mismatch):
+        FieldType(field, is_in_model=True, takes_none=True).convert(datetime(2000, 1, 31, 12, tzinfo=UTC))
 
 
 def test_json_values_become_the_declared_types():

@@ -13,7 +13,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import live_difference
 from raftlog.machine.calls import decode_result
 from statemachines.kv import KeyValue
-from tests.support.logs import Replica
+from tests.support.logs import Log, Replica, sessionless
 
 COMPUTED: list[int] = []
 
@@ -190,3 +190,26 @@ def test_outside_a_state_machine_nothing_changes():
     assert basket.total == 1
     del basket.total
     assert basket.total == 3
+
+
+class Till(Machine):
+    bill: Bill
+
+    def __init__(self) -> None:
+        self.bill = Bill(prices=[1])
+
+    @command
+    def override(self, total: int) -> list[int]:
+        self.bill.total = total
+        return [self.bill.total]
+
+    @command
+    def read(self) -> int:
+        return self.bill.total
+
+
+def test_a_value_that_is_assigned_to_the_property_of_a_model_lasts_for_its_command() -> None:
+    applier, log = Applier(Till), Log()
+    [assigned] = applier.apply(log.entry(sessionless(encode_call(Till.override, 7))))
+    [later] = applier.apply(log.entry(sessionless(encode_call(Till.read))))
+    assert (decode_result(Till.override, assigned), decode_result(Till.read, later)) == ([7], 1)
