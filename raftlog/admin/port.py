@@ -15,6 +15,7 @@ from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
 from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
+from raftlog.util.clock import grpc_timeout
 from raftlog.util.picklable_error import Portable
 
 _NO_ANSWER_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
@@ -72,7 +73,7 @@ class GrpcAdminPort:
     ) -> bytes:
         """Send one request. Raises like `AdminPort.send`, and `BadTlsFiles` if a TLS file cannot be used."""
         stub: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = self._channel(address).unary_unary(method.path)
-        call = stub(request, timeout=timeout)
+        call = stub(request, timeout=grpc_timeout(timeout))
         try:
             return await call
         except GRPC_FAILURES as error:

@@ -50,6 +50,15 @@ def monotonic_seconds() -> float:
     return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
+def grpc_timeout(seconds: float) -> float:
+    """Return the timeout with which a call lasts `seconds`. gRPC adds it to `time.time()`, which a test may freeze."""
+    if (travel := getattr(sys.modules.get("time_machine"), "escape_hatch", None)) and travel.is_travelling():
+        return seconds + float(travel.time.time()) - time.time()
+    if "freezegun" in sys.modules:
+        return seconds + time.clock_gettime(time.CLOCK_REALTIME) - time.time()
+    return seconds
+
+
 def keep_time_running(loop: "asyncio.AbstractEventLoop") -> None:
     """Keep the timers of asyncio's event loop working under freezegun, as its option `real_asyncio` does.
 

@@ -27,6 +27,7 @@ from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
 from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
+from raftlog.util.clock import grpc_timeout
 from raftlog.util.fork_safety import check_grpc
 from raftlog.util.picklable_error import Portable
 
@@ -150,7 +151,7 @@ class GrpcDialer:
         channel = open_channel(address, self._tls, self._limits)
         try:
             rpc: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(method)
-            return await rpc(request, timeout=timeout)
+            return await rpc(request, timeout=grpc_timeout(timeout))
         except grpc.aio.AioRpcError as error:
             raise UnaryCallFailed(
                 error.code(), simplify_details(error.details()) or "no details were given"

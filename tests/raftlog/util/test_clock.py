@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from freezegun import freeze_time
 
+from jepsen_like.real.raft_cluster import raft_cluster
 from raftlog import BlockingClient, CallFailed, Client
 from raftlog.machine.result import Kind, refusal
 from raftlog.util.clock import keep_time_running
@@ -49,3 +50,11 @@ def test_a_loop_with_its_own_clock_keeps_it():
     keep_time_running(loop)
     assert loop.time() == 7.0
     loop.close()
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_cluster_of_a_test_is_checked_under_a_frozen_clock(tmp_path):
+    with raft_cluster(tmp_path, nodes=1) as cluster, freeze_time("2020-01-01"):
+        assert cluster.leader() == "n1"
+        cluster.check()
