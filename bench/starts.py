@@ -37,6 +37,8 @@ class Counter(Machine):
         return {edit}
 """
 _POLL_SECONDS = 0.02
+_SETTLING_SECONDS = 1.0
+"""The pause in which new nodes finish their start. The baseline runs on an idle host too."""
 _THINKING_SECONDS = 4.0
 """The pause before an edit, in which the cluster prepares the processes for its next reload."""
 
@@ -72,6 +74,7 @@ def time_new_cluster(directory: pathlib.Path) -> dict[str, float]:
         with BlockingClient(data) as client:
             client.call(KeyValue.put, "key", b"value")
             first_write = time.monotonic() - began
+        time.sleep(_SETTLING_SECONDS)
         return {
             "raftlog kv get": seconds_of(*_RAFTLOG, "kv", "get", "key", "--dir", str(data)),
             "a new cluster's first write": first_write,
