@@ -280,7 +280,8 @@ class Node:
         self._is_ready = False
         self._readiness_due: Micros = 0
         self._draining = False
-        self._is_exiting = False
+        self.is_exiting = False
+        """Whether the node has begun to close its log, its threads and its connections."""
         self._idle = asyncio.Event()
         self._caught_up: set[GroupId] | None = set()
         """The groups that have caught up since startup; None once all have."""
@@ -363,7 +364,7 @@ class Node:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._draining = self._is_exiting = True
+        self._draining = self.is_exiting = True
         try:
             try:
                 # Stop the input from the network first, then answer the callers that still wait.
@@ -1147,7 +1148,7 @@ class Node:
 
     def _maintain(self, now: Micros) -> None:
         """Do the node-wide work after a full run: update connections, check the membership, and report health."""
-        if not self._is_exiting:  # replicas still run while the transport closes
+        if not self.is_exiting:  # replicas still run while the transport closes
             self.peers.connect(now)
         self.placer.start_if_needed()
         self.splits.start_if_needed()

@@ -134,6 +134,20 @@ class OperatorService:
         self._dividing = asyncio.Lock()
         """Held during the dry run of a split, which needs memory for several copies of a state."""
 
+    @contextmanager
+    def unavailable_if_stopping(self) -> Iterator[None]:
+        """Report a request that fails on a stopping node as unanswered, so that the caller asks another node.
+
+        The port outlives the node, so a request may find the node's log or threads closed.
+        """
+        try:
+            yield
+        except Exception as error:
+            node = self._server.node
+            if isinstance(error, CallRefused) or node is None or not node.is_exiting:
+                raise
+            raise CallRefused(Code.UNAVAILABLE, "the node is stopping; ask another node") from error
+
     # -- available before the node is initialised
 
     def status(self) -> StatusReply:
@@ -563,9 +577,10 @@ async def answer_operator(service: OperatorService, call: str, request: bytes) -
         ) from None
     except ValueError as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
-    result = handler(service, **value._asdict()) if hasattr(value, "_asdict") else handler(service, value)
-    if inspect.isawaitable(result):
-        result = await result
+    with service.unavailable_if_stopping():
+        result = handler(service, **value._asdict()) if hasattr(value, "_asdict") else handler(service, value)
+        if inspect.isawaitable(result):
+            result = await result
     response: Message = method.response.message(result)
     return response.SerializeToString()
 

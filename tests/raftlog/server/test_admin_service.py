@@ -1,5 +1,7 @@
 """Operators' calls to a node that waits to be initialised."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from raftlog.admin import Joining
@@ -100,3 +102,17 @@ def test_calls_that_need_a_running_node_say_what_to_do(call) -> None:
     with pytest.raises(CallRefused, match="run `raftlog init`") as refused:
         call_operator(WaitingServer(), call, b"", pb.StatusReply)
     assert refused.value.code is Code.FAILED_PRECONDITION
+
+
+@pytest.mark.parametrize("is_exiting, expected", [(True, CallRefused), (False, RuntimeError)])
+def test_a_request_that_finds_a_stopped_nodes_threads_closed_is_no_internal_error(
+    is_exiting, expected
+) -> None:
+    async def request(group, work):
+        raise RuntimeError("cannot schedule new futures after shutdown")
+
+    server = WaitingServer()
+    server.node = SimpleNamespace(is_exiting=is_exiting, serves=lambda group: True, request=request)
+    with pytest.raises(expected) as failed:
+        call_operator(server, "Invite", b"", pb.StatusReply)
+    assert not is_exiting or failed.value.code is Code.UNAVAILABLE

@@ -100,11 +100,6 @@ class ObservedNode(Node):
         """Whether a snapshot of any group is being taken."""
         return any(replica.snapshot_schedule.progress.writing for replica in self._replicas.values())
 
-    @property
-    def is_exiting(self) -> bool:
-        """Whether the node has begun to close its groups and its log."""
-        return self._is_exiting
-
     def stop_reporting(self) -> None:
         """Stop all reports to the checkers, because the process is dead."""
         self._silent = True
