@@ -8,7 +8,7 @@ from itertools import count, pairwise
 from types import TracebackType
 from typing import NamedTuple, Self
 
-from raftlog.machine.calls import CallError, CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 
 
 class Acknowledgement(NamedTuple):

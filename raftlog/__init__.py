@@ -68,7 +68,7 @@ if TYPE_CHECKING:
         disconnected,
     )
     from raftlog.machine.applying.faults import LocalFailure
-    from raftlog.machine.calls import (
+    from raftlog.machine.call_errors import (
         AnswerGone,
         BadCommand,
         CallError,
@@ -83,9 +83,8 @@ if TYPE_CHECKING:
         SessionExpired,
         SessionLost,
         Skipped,
-        decode_result,
-        encode_call,
     )
+    from raftlog.machine.calls import decode_result, encode_call
     from raftlog.machine.division import NotDivisible, Owns
     from raftlog.machine.errors import MachineError
     from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
@@ -151,11 +150,11 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
             Subscription SubscriptionRefused TooManySubscribers disconnected
         """,
         "raftlog.machine.applying.faults": "LocalFailure",
-        "raftlog.machine.calls": """
+        "raftlog.machine.call_errors": """
             AnswerGone BadCommand CallError CallFailed CallForbidden CallUnknown IdempotencyKeyReused
             InvalidArgument LeadershipLost MachineFault OutOfOrder SessionExpired SessionLost Skipped
-            decode_result encode_call
         """,
+        "raftlog.machine.calls": "decode_result encode_call",
         "raftlog.machine.division": "NotDivisible Owns",
         "raftlog.machine.errors": "MachineError",
         "raftlog.machine.event": "EmittedTooMuch Event NOW Now Position parse_start",

@@ -15,7 +15,7 @@ from jepsen_like.sim.node.clients.callers import Caller
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.formatting import short_repr
 from raftlog.client import Client
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result

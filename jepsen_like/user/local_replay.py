@@ -20,7 +20,8 @@ from raftlog.checks.replay import stepped_factory, users_machine
 from raftlog.core.entry import Entry, encode_commands
 from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import CallUnknown, decode_result, encode_call
+from raftlog.machine.call_errors import CallUnknown
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import merge_results, shard_of

@@ -25,7 +25,7 @@ from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.replay import encoded_state
 from raftlog.core.group_list import shard_name
 from raftlog.core.ids import META_GROUP, GroupId, Micros
-from raftlog.machine.calls import CallFailed, CallUnknown, MachineFault
+from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
 from raftlog.machine.split_routing import serving_groups
 from raftlog.machine.state_machine import StateMachine

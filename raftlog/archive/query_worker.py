@@ -14,7 +14,7 @@ from typing import Any
 from raftlog.archive.archive import Archive
 from raftlog.archive.errors import ArchiveError
 from raftlog.archive.reading.past import Past
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.worker import ParentProcess
 from raftlog.util.worker.process import lower_priority

@@ -2,7 +2,8 @@
 
 import msgspec
 
-from raftlog.machine.calls import CallError, decode_result
+from raftlog.machine.call_errors import CallError
+from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import split_call

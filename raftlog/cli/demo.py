@@ -20,7 +20,8 @@ import msgspec
 
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.client import Client
-from raftlog.machine.calls import CallFailed, CallUnknown, method_named
+from raftlog.machine.call_errors import CallFailed, CallUnknown
+from raftlog.machine.calls import method_named
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import load_machine
 

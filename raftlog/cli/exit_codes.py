@@ -55,7 +55,7 @@ def exit_code_of(error: Exception) -> int:
     from raftlog.admin.bootstrap import HalfInitialised
     from raftlog.admin.members import ChangeUnknown, Unled
     from raftlog.archive.errors import ArchiveDamaged
-    from raftlog.machine.calls import CallUnknown
+    from raftlog.machine.call_errors import CallUnknown
     from raftlog.storage import LogDamaged
 
     match error:

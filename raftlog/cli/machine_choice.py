@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from raftlog.cli.exit_codes import CommandFailed
-from raftlog.machine.calls import CallError, call_error
+from raftlog.machine.call_errors import CallError, call_error
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import GROUPS

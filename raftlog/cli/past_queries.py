@@ -15,7 +15,8 @@ from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.history_format import encode_json
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.plugins import plugin_command
-from raftlog.machine.calls import decode_arguments, is_query, method_named, result_json
+from raftlog.machine.calls import is_query, method_named
+from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error, printable
 

@@ -27,7 +27,7 @@ from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.split import public_name
-from raftlog.machine.calls import call_error
+from raftlog.machine.call_errors import call_error
 from raftlog.machine.directory import ServedMachine, ShardedMachine, StableName
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.method import Call

@@ -18,10 +18,8 @@ from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import GroupId
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from raftlog.machine.calls import (
-    CallError,
-    CallFailed,
-    CallUnknown,
     check_unconverted,
     decode_result,
     encode_call,

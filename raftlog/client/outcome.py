@@ -4,7 +4,7 @@ from typing import Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from raftlog.machine.calls import CallError, CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
 
 R = TypeVar("R")

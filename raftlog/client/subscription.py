@@ -28,7 +28,7 @@ from raftlog.client.subscription_errors import HistoryChanged as HistoryChanged
 from raftlog.client.subscription_errors import SubscriptionRefused as SubscriptionRefused
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import public_name, replacing_split
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import MachineDirectory, ServedMachine, event_name
 from raftlog.machine.event import (
     BEGINNING,

@@ -1,7 +1,7 @@
 """Calls in the JSON form of `json_form`: arguments by name or as words of a command line, results and declared errors.
 
 The routes `/v1/METHOD` and `raftlog call` use this module. The older form, in which bytes are base64 and some objects
-are arrays, is in `calls`.
+are arrays, is in `older_json`.
 """
 
 import base64
@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
-from raftlog.machine.calls import result_form as result_form
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import (
     BadJson,
@@ -23,6 +22,7 @@ from raftlog.machine.json_form import (
     read_word,
 )
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import result_form as result_form
 
 _NAMED_WORD = re.compile(r"(?P<name>[^\W\d][\w-]*)(?P<is_json>:?)=(?P<value>.*)", re.DOTALL)
 

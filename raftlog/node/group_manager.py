@@ -22,7 +22,8 @@ from raftlog.core.placement import Placement
 from raftlog.core.split import is_layout_name
 from raftlog.core.versions import MANY_GROUPS, PLACES_GROUPS, OutdatedRelease, Versions
 from raftlog.machine.applying.faults import LocalFailure
-from raftlog.machine.calls import CallError, CallFailed, call_error, decode_result, encode_call
+from raftlog.machine.call_errors import CallError, CallFailed, call_error
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, class_names, event_name
 from raftlog.machine.groups import FirstMachine, Groups, MachineNotChanged, may_be_removed_name
 from raftlog.machine.naming import default_name, why_invalid_name

@@ -45,7 +45,8 @@ from raftlog.core.placement import PlacementChange
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
 from raftlog.machine.applying.fingerprint import fingerprint
-from raftlog.machine.calls import CallError, decode_result, encode_call, version_of
+from raftlog.machine.call_errors import CallError
+from raftlog.machine.calls import decode_result, encode_call, version_of
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import default_name

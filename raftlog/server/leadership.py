@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from raftlog.core.ids import GroupId, Term
-from raftlog.machine.calls import LeadershipLost
+from raftlog.machine.call_errors import LeadershipLost
 from raftlog.machine.result import Result
 from raftlog.node import Node
 from raftlog.transport.client.consistency import Level

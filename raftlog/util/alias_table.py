@@ -886,7 +886,24 @@ FORMER_NAMES = {
     "raftlog.machine.applying.isolation": "Arithmetic=DecimalSettings",
     "raftlog.machine.applying.snapshot_check": "Unreadable=SnapshotNotRestorable read_back=verify_snapshot",
     "raftlog.machine.applying.state_digests": "MOST_PARTS=MAX_PARTS",
-    "raftlog.machine.calls": "no_method=not_a_method_error",
+    "raftlog.machine.calls": """
+        AnswerGone=raftlog.machine.call_errors:AnswerGone BadCommand=raftlog.machine.call_errors:BadCommand
+        CallError=raftlog.machine.call_errors:CallError CallFailed=raftlog.machine.call_errors:CallFailed
+        CallForbidden=raftlog.machine.call_errors:CallForbidden CallTooLarge=raftlog.machine.call_errors:CallTooLarge
+        CallUnknown=raftlog.machine.call_errors:CallUnknown
+        DEADLINE_PASSED=raftlog.machine.call_errors:DEADLINE_PASSED
+        IdempotencyKeyReused=raftlog.machine.call_errors:IdempotencyKeyReused
+        LeadershipLost=raftlog.machine.call_errors:LeadershipLost
+        MachineFault=raftlog.machine.call_errors:MachineFault OutOfOrder=raftlog.machine.call_errors:OutOfOrder
+        SESSION_LOST=raftlog.machine.call_errors:SESSION_LOST
+        SessionExpired=raftlog.machine.call_errors:SessionExpired SessionLost=raftlog.machine.call_errors:SessionLost
+        Skipped=raftlog.machine.call_errors:Skipped decode_arguments=raftlog.machine.older_json:decode_arguments
+        fields_of=raftlog.machine.older_json:fields_of named_arguments=raftlog.machine.older_json:named_arguments
+        older_schema_type=raftlog.machine.older_json:older_schema_type
+        plain_field=raftlog.machine.older_json:plain_field plain_value=raftlog.machine.older_json:plain_value
+        result_form=raftlog.machine.older_json:result_form result_json=raftlog.machine.older_json:result_json
+        no_method=not_a_method_error
+    """,
     "raftlog.machine.command_catalog": "known_calls=encode_catalog reduce_call=downgrade_call",
     "raftlog.machine.errors": "type_of_any=union_of",
     "raftlog.machine.event": """

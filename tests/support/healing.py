@@ -13,7 +13,7 @@ from raftlog.admin.members import Members
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import cluster_statuses
 from raftlog.client import Client
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.server import Address
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.client_link import SimDialer

@@ -10,7 +10,7 @@ from raftlog.core.membership_change import AddLearner
 from raftlog.core.placement import PlacementChange
 from raftlog.core.split import Split, running_split
 from raftlog.core.versions import ATTACHES_GROUPS, PLACES_GROUPS
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.naming import spec_of_class
 from raftlog.node.placement.status import PlacementStatus
 from tests.support.cluster import Host, SimulatedCluster, as_member, current_leader, leader_of

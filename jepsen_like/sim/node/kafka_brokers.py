@@ -11,7 +11,7 @@ from typing import Any
 
 from jepsen_like.faults import SpreadStep
 from raftlog.core.ids import GroupId
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.node import Node
 from raftlog.server.address import Address
 from raftlog.server.front_end.own_node import OwnNode

@@ -38,7 +38,7 @@ from raftlog.admin.bootstrap import initialise
 from raftlog.archive.moments import Moment
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import ClusterId, GroupId, Micros
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.address import Address
 from raftlog.storage import LocalDisk

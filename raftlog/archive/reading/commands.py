@@ -11,10 +11,11 @@ from raftlog.archive.moments import CommandRef, as_datetime
 from raftlog.archive.reading.history import MachineHistory
 from raftlog.archive.reading.past import Past, ReplayedEntry
 from raftlog.core.entry import Command, Entry
-from raftlog.machine.calls import decode_result, fields_of, plain_value
+from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import fields_of, plain_value
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL, describe_seal_change
 from raftlog.machine.serialization import split_call

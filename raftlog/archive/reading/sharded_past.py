@@ -9,7 +9,7 @@ from raftlog.archive.errors import ArchiveError
 from raftlog.archive.moments import Moment
 from raftlog.archive.reading.history import MachineHistory, name_one_shard
 from raftlog.archive.reading.past import Past
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.event import Position
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.shard_key import NotShardable

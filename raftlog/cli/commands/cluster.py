@@ -31,7 +31,7 @@ from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import print_error, print_note, spinner
 from raftlog.client.cluster_file import FILE, ClusterFailed
 from raftlog.core.split import public_name
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag
 from raftlog.machine.typed_machine import has_front_end

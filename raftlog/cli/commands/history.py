@@ -27,7 +27,7 @@ from raftlog.cli.invocation import Invocation, json_option, machine_option
 from raftlog.cli.output import show
 from raftlog.cli.past_queries import QUERIES_HELP, FindPast, run_query
 from raftlog.cli.terminal import print_note
-from raftlog.machine.calls import ArgumentsRefused, CallError
+from raftlog.machine.call_errors import ArgumentsRefused, CallError
 from raftlog.machine.errors import MachineError
 from raftlog.util.timestamps import Day
 

@@ -15,7 +15,7 @@ from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
 from raftlog.core.split import replacing_split
-from raftlog.machine.calls import BadCommand, CallError, CallForbidden
+from raftlog.machine.call_errors import BadCommand, CallError, CallForbidden
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from raftlog.machine.state_machine import TIMERS
 from raftlog.machine.timer_table import Timers

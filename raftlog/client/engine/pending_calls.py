@@ -7,7 +7,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.machine.calls import DEADLINE_PASSED, SESSION_LOST
+from raftlog.machine.call_errors import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.transport.client.consistency import Level

@@ -13,7 +13,7 @@ from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, NoSpace, NotLeader, Proposed
 from raftlog.core.settings import Settings
-from raftlog.machine.calls import CallTooLarge
+from raftlog.machine.call_errors import CallTooLarge
 from raftlog.machine.event import history_of
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import GROUPS, MACHINE

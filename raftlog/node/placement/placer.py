@@ -24,7 +24,8 @@ from raftlog.core.placement import (
     ReportRequest,
 )
 from raftlog.core.split import ParentReport
-from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
+from raftlog.machine.call_errors import CallError, CallFailed
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup, check_attachable
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable

@@ -27,7 +27,8 @@ from raftlog.core.split import (
     public_name,
     running_split,
 )
-from raftlog.machine.calls import CallError, CallFailed, decode_result, encode_call
+from raftlog.machine.call_errors import CallError, CallFailed
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.division import unwrapped_class, why_not_divisible
 from raftlog.machine.groups import Groups, ListRevision, MachineNotChanged

@@ -7,7 +7,7 @@ import msgspec
 
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
-from raftlog.machine.calls import call_error
+from raftlog.machine.call_errors import call_error
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call

@@ -17,9 +17,11 @@ from aiohttp import web
 
 from raftlog.admin.record_groups import known_record_groups
 from raftlog.admin.values import RecordGroupStatus
-from raftlog.machine.calls import CallError, CallFailed, MachineFault, decode_arguments, method_named
+from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
+from raftlog.machine.calls import method_named
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.result import Refusal
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.object_fields import field_names

@@ -15,9 +15,10 @@ from typing import Any, Final, Literal, ParamSpec, TypeVar
 import msgspec
 
 from raftlog.admin.values import RecordGroupStatus
-from raftlog.machine.calls import encode_objects, fields_of, is_query
+from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import encode_objects, fields_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.util.text import printable

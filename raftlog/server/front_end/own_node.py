@@ -16,7 +16,8 @@ from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
 from raftlog.core.split import is_layout_name, replacing_split
-from raftlog.machine.calls import CallFailed, CallForbidden, decode_result, encode_call, is_query, version_of
+from raftlog.machine.call_errors import CallFailed, CallForbidden
+from raftlog.machine.calls import decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.method import Method

@@ -8,7 +8,7 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId, Index
-from raftlog.machine.calls import CallFailed, call_error
+from raftlog.machine.call_errors import CallFailed, call_error
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.split_routing import is_rejected_by_split

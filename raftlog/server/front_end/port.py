@@ -11,7 +11,7 @@ from pkgutil import resolve_name
 from typing import Protocol
 
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.typed_machine import has_front_end as has_front_end

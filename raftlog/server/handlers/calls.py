@@ -11,7 +11,8 @@ import msgspec
 from raftlog.core.entry import HANDLER
 from raftlog.core.ids import GroupId
 from raftlog.core.split import public_name
-from raftlog.machine.calls import CallFailed, decode_result, is_query, version_of
+from raftlog.machine.call_errors import CallFailed
+from raftlog.machine.calls import decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
 from raftlog.machine.idempotency import REJECTED, key_fields
 from raftlog.machine.method import Method

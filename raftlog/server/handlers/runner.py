@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId
-from raftlog.machine.calls import CallFailed, LeadershipLost, decode_result, encode_call
+from raftlog.machine.call_errors import CallFailed, LeadershipLost
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.event import Position
 from raftlog.machine.handler import Delivery, Handler, handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder

@@ -10,11 +10,12 @@ import msgspec
 from aiohttp import web
 
 from raftlog.core.group_list import shard_name
-from raftlog.machine.calls import decode_arguments, fields_of, is_query, plain_value
+from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import decode_arguments, fields_of, plain_value
 from raftlog.machine.result import Result
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (

@@ -14,7 +14,7 @@ from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
 from raftlog.core.split import public_name
 from raftlog.core.versions import BEGINS_HISTORY
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Event, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
 from raftlog.machine.serialization import approximate_size

@@ -20,7 +20,8 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client import Client
-from raftlog.machine.calls import InvalidArgument, check_unconverted
+from raftlog.machine.call_errors import InvalidArgument
+from raftlog.machine.calls import check_unconverted
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form

@@ -12,10 +12,10 @@ import msgspec
 from aiohttp import web
 
 from raftlog import __version__
-from raftlog.machine.calls import named_arguments, older_schema_type
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import Components
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import named_arguments, older_schema_type
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.server.access import AccessRole

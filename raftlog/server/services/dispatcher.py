@@ -20,7 +20,7 @@ import msgspec
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.split import replacing_split
-from raftlog.machine.calls import CallFailed, CallForbidden, CallTooLarge
+from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
 from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Refusal, Result, refusal

@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from enum import Enum, auto
 from typing import Literal
 
-from raftlog.machine.calls import (
+from raftlog.machine.call_errors import (
     AnswerGone,
     BadCommand,
     CallError,

@@ -16,7 +16,7 @@ import msgspec
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.split import is_layout_name, public_name
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal

@@ -13,17 +13,12 @@ from google.protobuf.message import DecodeError
 
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.split import is_layout_name, public_name
-from raftlog.machine.calls import (
-    ArgumentsRefused,
-    call_error,
-    decode_arguments,
-    is_query,
-    method_named,
-    result_json,
-)
+from raftlog.machine.call_errors import ArgumentsRefused, call_error
+from raftlog.machine.calls import is_query, method_named
 from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET
 from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
 from raftlog.machine.method import Method
+from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.ready_made import ORIGINAL
 from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.state_machine import StateMachine

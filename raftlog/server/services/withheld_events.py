@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import msgspec
 
 from raftlog.core.ids import GroupId
-from raftlog.machine.calls import call_error
+from raftlog.machine.call_errors import call_error
 from raftlog.machine.event import Emitted
 from raftlog.machine.result import Kind
 from raftlog.machine.split_routing import serving_groups

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import CallFailed, CallUnknown, Compacted, HistoryChanged, Ok, Position
 from raftlog.core.membership import Membership
-from raftlog.machine.calls import call_error
+from raftlog.machine.call_errors import call_error
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.services import Service

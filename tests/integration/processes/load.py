@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from bench.writers import Writers
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from tests.integration.processes.store import Store
 
 

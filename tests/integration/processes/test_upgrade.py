@@ -12,7 +12,7 @@ from jepsen_like.real.nodes.host import COMMAND as THIS_RELEASE
 from jepsen_like.real.nodes.host import Host
 from raftlog.client import Client, Ok
 from raftlog.core.versions import LEVEL
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.kv import KeyValue
 from tests.integration.processes.kv_processes import TIMEOUT, KeyValueProcesses
 from tests.integration.processes.load import Load, missing

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from raftlog.client import Client, Level
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import KeyValue
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test, run_cluster

@@ -12,7 +12,7 @@ from raftlog.core.membership_change import AddLearner, Change, Promote, Remove
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Proposed
 from raftlog.core.status import PeerStatus
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from raftlog.node.membership.removal import STOPS_AFTER, Removed
 from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import KeyValue

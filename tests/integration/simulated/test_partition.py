@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from raftlog.client import Level
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.kv import KeyValue, Versioned
 from tests.support.cluster import (
     Host,

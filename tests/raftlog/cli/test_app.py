@@ -21,7 +21,7 @@ from raftlog.cli.commands.cluster import commands_to_try
 from raftlog.cli.exit_codes import Exit, exit_code_of
 from raftlog.cli.output import typed_command
 from raftlog.cli.plugins import _BUNDLED_PLUGINS, ENTRY_POINT_GROUP
-from raftlog.machine.calls import CallUnknown
+from raftlog.machine.call_errors import CallUnknown
 from raftlog.machine.result import Refusal
 from tests.support import ROOT
 from tests.support.processes import TIMEOUT, raftlog, serving_node

@@ -21,7 +21,7 @@ from raftlog.client.blocking import BlockingCalls
 from raftlog.client.engine.blocking_attempts import CALLS_BEFORE_LINK
 from raftlog.client.engine.expiry import TICK
 from raftlog.client.outcome import Ok
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.testing.loop import run
 from tests.raftlog.client.fake_cluster import now
 from tests.raftlog.client.unreliable_nodes import (

@@ -9,7 +9,7 @@ import pytest
 
 from raftlog.client import Client, ClientLimits, Failed, Ok, Unknown
 from raftlog.core.entry import Command
-from raftlog.machine.calls import AnswerGone, MachineFault, SessionExpired
+from raftlog.machine.call_errors import AnswerGone, MachineFault, SessionExpired
 from raftlog.machine.result import Kind, Result, refusal, result_too_large
 from raftlog.transport.client.frames import NodeFrame, encode_node_frame, encode_rows
 from tests.raftlog.client.fake_cluster import (

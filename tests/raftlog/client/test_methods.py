@@ -12,7 +12,7 @@ import pytest
 from raftlog import Context, Event, Machine, command
 from raftlog.client import BlockingClient, Client, ClientLimits, Failed, Ok
 from raftlog.core.entry import Command
-from raftlog.machine.calls import MachineFault
+from raftlog.machine.call_errors import MachineFault
 from raftlog.testing.loop import run as run_in_virtual_time
 from statemachines.counter import Counter
 from tests.raftlog.client.fake_cluster import Done, FakeCluster, Register, Taken, client_test, run_scenario

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from raftlog.machine.calls import (
+from raftlog.machine.call_errors import (
     SESSION_LOST,
     AnswerGone,
     ArgumentsRefused,
@@ -16,14 +16,10 @@ from raftlog.machine.calls import (
     SessionExpired,
     SessionLost,
     Skipped,
-    decode_arguments,
-    decode_result,
-    encode_call,
-    method_named,
-    result_json,
-    version_of,
 )
+from raftlog.machine.calls import decode_result, encode_call, method_named, version_of
 from raftlog.machine.method import command
+from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import LOST, Sessions
 from statemachines.counter import Counter

@@ -10,7 +10,8 @@ import pytest
 from raftlog import Machine, MachineError, command, encode_call
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import decode_result, result_json
+from raftlog.machine.calls import decode_result
+from raftlog.machine.older_json import result_json
 from raftlog.machine.result import Kind
 from raftlog.machine.serialization import MachineRefused
 from tests.support.logs import Log, sessionless

@@ -12,11 +12,12 @@ import pytest
 from raftlog.checks.determinism import CheckFailed, check_machine
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import decode_result, encode_call, result_json
+from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.command_catalog import downgrade_call, unknown_part
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.method import command, query
+from raftlog.machine.older_json import result_json
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine

@@ -19,7 +19,7 @@ from aiohttp import web
 from raftlog import CallError, CallFailed, CallUnknown, FrontEndRoute, Machine, command, query
 from raftlog.admin.certificates import Authority
 from raftlog.core.versions import LEVEL
-from raftlog.machine.calls import CallForbidden
+from raftlog.machine.call_errors import CallForbidden
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.internal_errors import INTERNAL_ERROR, STRICT_VARIABLE
 from raftlog.transport.tls import TlsFiles

@@ -15,7 +15,7 @@ from raftlog.admin.certificates import Authority
 from raftlog.admin.status import node_values
 from raftlog.client import Client
 from raftlog.core.ids import Boot, NodeId
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from raftlog.server import Address, CannotServe, Server
 from raftlog.transport import direct
 from raftlog.transport.direct import DirectConnection, DirectPort

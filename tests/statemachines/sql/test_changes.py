@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftlog import AnswerLater, CallFailed, Context, Kind, Position, encode_call
-from raftlog.machine.calls import DEADLINE_PASSED
+from raftlog.machine.call_errors import DEADLINE_PASSED
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, SqlError, Statement, cdc
 from statemachines.sql.changes import Change, Changes

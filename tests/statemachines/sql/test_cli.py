@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftlog import AnswerLater, BadCommand, CallError, CallFailed, CallForbidden, Level
-from raftlog.machine.calls import DEADLINE_PASSED
+from raftlog.machine.call_errors import DEADLINE_PASSED
 from statemachines.sql import Sql, dbapi
 from statemachines.sql.cli import Shell
 from statemachines.sql.script_runner import StatementRejected

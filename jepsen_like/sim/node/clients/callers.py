@@ -16,7 +16,7 @@ from jepsen_like.sim.trace import Kind
 from jepsen_like.sim.verdict import Violation
 from raftlog.client import Client
 from raftlog.core.ids import Micros
-from raftlog.machine.calls import CallError, CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine

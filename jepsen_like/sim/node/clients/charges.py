@@ -10,7 +10,7 @@ from jepsen_like.sim.node.clients.journal_writers import journal_keys
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 
 
 class Charges(FeatureWorkload):

@@ -24,7 +24,7 @@ from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Micros
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.machine.seal import SEAL
 from raftlog.machine.state_machine import StateMachine
 

@@ -25,7 +25,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Linking
 from jepsen_like.sim.swarm.archives import COPY, SOURCE
 from jepsen_like.sim.verdict import Violation
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.sql import Rows, SqlError, Statement
 from statemachines.topics import Topics
 from statemachines.topics.errors import TopicsError

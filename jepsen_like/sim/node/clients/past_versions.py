@@ -10,7 +10,7 @@ from jepsen_like.sim.node.clients.combined import FeatureWorkload
 from jepsen_like.sim.node.clients.journal_history import reachable_keys
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.kv import HistoryLimits, KeyValue, NoHistory, NotKept, Versioned
 
 _KEYS = ("a", "b", "c")

@@ -14,7 +14,7 @@ from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.verdict import Violation
-from raftlog.machine.calls import CallError, CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.errors import Code, TopicsError

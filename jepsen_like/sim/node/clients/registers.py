@@ -17,7 +17,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind
-from raftlog.machine.calls import CallError, CallFailed, CallUnknown, MachineFault
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault
 from raftlog.transport.client.consistency import Level
 from statemachines.kv import KeyValue, Mismatch, Versioned
 

@@ -22,7 +22,7 @@ from jepsen_like.sim.node.clients.sql_replay import Executed, Observation, check
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.plan import Plan, Workload
 from jepsen_like.sim.verdict import Violation
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.sql import Statement
 from statemachines.sql.dbapi import Conflict, Connection
 

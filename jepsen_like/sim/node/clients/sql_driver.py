@@ -11,7 +11,7 @@ from jepsen_like.sim.node.blocking import run_blocking, wait_for
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.verdict import Violation
 from raftlog import BlockingCalls
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.transport.client.consistency import Level
 from statemachines.sql import Sql
 from statemachines.sql.dbapi import Conflict, Connection, transaction

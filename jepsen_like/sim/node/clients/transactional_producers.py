@@ -12,7 +12,7 @@ from jepsen_like.check.specialized.transactional_log import check_transactional_
 from jepsen_like.sim.machines.topics import Records, decode_keys, encode_keys
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.verdict import Violation
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.topics.consumer_groups import Committed, Reader
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.isolation import committed_batches

@@ -21,7 +21,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.workloads.list_append import Appends
-from raftlog.machine.calls import CallError, CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from raftlog.transport.client.consistency import Level
 from statemachines.sql import Rows, SqlError, Statement
 from statemachines.sql.dbapi import Connection

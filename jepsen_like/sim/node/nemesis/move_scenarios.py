@@ -18,7 +18,7 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.message import Heartbeat
 from raftlog.core.placement import Placement
 from raftlog.core.settings import MAX_VOTE_SPAN
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 
 
 class Scenario:

@@ -11,7 +11,7 @@ from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.nemesis.split_actions import aimed_faults
 from jepsen_like.sim.node.world import World
 from raftlog.core.ids import META_GROUP, Micros
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.groups import MachineNotChanged
 from statemachines.topics.record_group import RecordGroup
 

@@ -7,7 +7,7 @@ from typing import Any, Literal, TypeAlias
 
 from jepsen_like.sim.node.kafka_brokers import SimBroker
 from jepsen_like.sim.node.world import World
-from raftlog.machine.calls import CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.testing.network import SimNetwork
 from raftlog.util.picklable_error import Portable
 from statemachines.topics.errors import Code

@@ -14,7 +14,8 @@ from raftlog.admin.backup.restore import restore
 from raftlog.client import Client
 from raftlog.core.ids import META_GROUP, Boot, ClusterId
 from raftlog.core.versions import LEVEL
-from raftlog.machine.calls import CallFailed, encode_call
+from raftlog.machine.call_errors import CallFailed
+from raftlog.machine.calls import encode_call
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage import StorageRefused
 from raftlog.testing.client_link import SimDialer

@@ -14,7 +14,7 @@ from raftlog.admin.certificates import Authority
 from raftlog.client import ClientLimits
 from raftlog.client.engine.engine import EXECUTED
 from raftlog.client.loop_thread import ClientThread
-from raftlog.machine.calls import CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.server import ServeOptions, Server
 from raftlog.transport.client.frames import decode_node_frame, decode_runs
 from raftlog.transport.client.link import LinkBroken

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from raftlog.client import Client
-from raftlog.machine.calls import CallFailed, SessionExpired, SessionLost
+from raftlog.machine.call_errors import CallFailed, SessionExpired, SessionLost
 from raftlog.testing.loop import run
 from tests.raftlog.client.fake_cluster import FakeCluster, Register, Scenario
 from tests.support.scenarios import simulated

@@ -17,8 +17,9 @@ from raftlog import Machine, command, encode_call, query
 from raftlog.core.versions import CHECKS_UPDATES, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import verify_snapshot
-from raftlog.machine.calls import decode_arguments, decode_result, result_json
+from raftlog.machine.calls import decode_result
 from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.field_values import FieldType

@@ -35,12 +35,12 @@ from raftlog import (
     query,
 )
 from raftlog.checks.generate.calls import CallGenerator
-from raftlog.machine.calls import decode_arguments
 from raftlog.machine.command_catalog import decode_catalog, encode_catalog, unknown_part
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.json_calls import arguments_form, read_arguments
 from raftlog.machine.json_form import Components, form_of
+from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
 from raftlog.server.console.machine_page import forms_of

@@ -12,7 +12,9 @@ import pytest
 from raftlog import CheckFailed, Context, Event, Machine, check_machine, command, encode_call, query
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import ArgumentsRefused, decode_arguments, decode_result, result_json
+from raftlog.machine.call_errors import ArgumentsRefused
+from raftlog.machine.calls import decode_result
+from raftlog.machine.older_json import decode_arguments, result_json
 from tests.support.logs import Log, sessionless
 
 T = TypeVar("T")

@@ -26,9 +26,9 @@ from pydantic import (
 from raftlog import Context, InvalidArgument, Kind, Result, decode_result, encode_call
 from raftlog.checks.call_source import call_source
 from raftlog.checks.generate.calls import CallGenerator
-from raftlog.machine.calls import decode_arguments
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson
+from raftlog.machine.older_json import decode_arguments
 from raftlog.server.console.machine_page import _arguments, forms_of
 from raftlog.server.console.page import ConsolePage
 from tests.raftlog.machine.values.test_codec import Types, machine_for, snapshot

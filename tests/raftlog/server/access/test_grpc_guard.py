@@ -19,7 +19,7 @@ from raftlog.client import Client
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.client.subscription import SubscriptionRefused
 from raftlog.core.ids import ClusterId
-from raftlog.machine.calls import CallFailed
+from raftlog.machine.call_errors import CallFailed
 from raftlog.pb import admin_pb2, client_pb2, raft_pb2
 from raftlog.server import Address, BadOptions, Server
 from raftlog.server.access import AccessRole, BadAccessList, fingerprint
