@@ -24,7 +24,7 @@ Encoding calls:
 
 Running a state machine:
 
-- `sessions`, `timer_table`, `outbox`, `groups`: the built-in state machines that run next to the user's.
+- `tables`: the list of built-in state machines, such as `sessions`, `timer_table`, `outbox` and `groups`.
 - `idempotency`: the session table's cache of results by idempotency key.
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.

@@ -263,6 +263,14 @@ class Outbox(Machine):
                     queue.append(event)
         self._update_full()
 
+    def why_not_sealable(self) -> str:
+        """Return why a split must wait, or "". Queued events have no key, so no child could take them over in order."""
+        return (
+            "its handlers have unhandled events: let them finish (`raftlog handlers list`)"
+            if self.has_events
+            else ""
+        )
+
     def _update_full(self) -> None:
         self.full = next((name for name, queue in self.queues.items() if queue.is_full), "")
 

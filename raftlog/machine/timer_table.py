@@ -168,10 +168,10 @@ class Timers(Machine):
             self._by_key[key] = timer
             self._list_of(timer).add(timer)
 
-    def keep(self, is_kept: Callable[[Timer], bool]) -> None:
+    def keep(self, owns_call: Callable[[bytes], bool]) -> None:
         """Remove the timers that belong to other children of a split."""
-        self._by_monotonic = SortedList(filter(is_kept, self._by_monotonic))
-        self._by_log_time = SortedList(filter(is_kept, self._by_log_time))
+        self._by_monotonic = SortedList(timer for timer in self._by_monotonic if owns_call(timer.call))
+        self._by_log_time = SortedList(timer for timer in self._by_log_time if owns_call(timer.call))
         self._by_key = {timer.key: timer for timer in (*self._by_monotonic, *self._by_log_time)}
         if not self._by_key:
             self.since = self._numbers = 0

@@ -17,13 +17,11 @@ from raftlog.machine.event import Position
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import fields_of, plain_value
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.seal import SEAL, describe_seal_change
+from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
-from raftlog.machine.state_machine import GROUPS, MACHINE, OUTBOX, SESSIONS, TIMERS, StateMachine
-from raftlog.machine.timer_table import describe_timer_command
+from raftlog.machine.state_machine import MACHINE, StateMachine
+from raftlog.machine.tables import TABLES, display_name
 from raftlog.machine.typed_machine import Machine, method_name_in
-
-_PREFIXES = {SESSIONS: "session ", GROUPS: "machine ", OUTBOX: "handler "}
 
 
 class PastCommand(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,12 +54,14 @@ class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
 
     def matches(self, command: Command) -> bool:
         """Return whether a command meets all criteria."""
-        is_internal = command.machine in (SESSIONS, OUTBOX) or (
-            command.machine == GROUPS and method_name_in(command.body) in ("place", "revise")
-        )
+        table = TABLES.get(command.machine)
+        is_internal = table is not None and table.is_internal(method_name_in(command.body))
         if (is_internal and not self.internal) or self.session not in (None, command.client_id):
             return False
-        if self.method and self.method.rpartition(".")[2].lower() not in method_name(command).lower().split():
+        if (
+            self.method
+            and self.method.rpartition(".")[2].lower() not in display_name(command).lower().split()
+        ):
             return False
         wanted = self.text.casefold()
         return not wanted or any(wanted in text.casefold() for text in _texts_of(command.body))
@@ -120,15 +120,6 @@ def _steps_without_results(
         )
 
 
-def method_name(command: Command) -> str:
-    """Return a display name for a command's method, such as `sell`, `close (timer)` or `session open`."""
-    if command.machine == SEAL:
-        return describe_seal_change(command.body)
-    if command.machine == TIMERS:
-        return describe_timer_command("", command.body).lstrip(". ")
-    return _PREFIXES.get(command.machine, "") + method_name_in(command.body)
-
-
 def describe(
     name: str,
     entry: Entry,
@@ -150,7 +141,7 @@ def describe(
         id=id,
         time=time,
         session=command.client_id,
-        method=method_name(command),
+        method=display_name(command),
         arguments=[] if command.machine == SEAL else _arguments(command.body, method),
         outcome="" if result is None else result.kind.name.lower(),
         answer=None if result is None else _plain_result(result, method),

@@ -9,7 +9,6 @@ import struct
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import chain
 from operator import attrgetter
 from pathlib import Path
 from typing import TypeVar, cast
@@ -29,7 +28,7 @@ from raftlog.core.deployment import (
 )
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
-from raftlog.core.group_list import NO_GROUPS, GroupList
+from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import decode_membership
 from raftlog.core.versions import (
@@ -38,8 +37,6 @@ from raftlog.core.versions import (
     COMPOSES_STATE,
     DROPS_EXPIRED_DATA,
     FILLS_DEFAULTS,
-    HAS_HANDLERS,
-    HAS_TIMERS,
     KEEPS_EFFECTS,
     KEEPS_TIME,
     LEVEL,
@@ -86,14 +83,13 @@ from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import (
     GROUPS,
     MACHINE,
-    OUTBOX,
     SESSIONS,
-    TIMERS,
     AnswerBeside,
     AnswerLater,
     ApplyStopped,
     StateMachine,
 )
+from raftlog.machine.tables import Tables
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.timer_table import Timers
 from raftlog.machine.typed_machine import Machine
@@ -246,7 +242,15 @@ class Applier:
         machine = self._isolation.run(self.class_versions.new_machine, self.first_versions.command_version)
         origin = Origin(self.class_versions.code)
         self.install(
-            RestoredState(Sessions(self._limits), machine, NOTHING, 0, 0, self.first_versions, origin)
+            RestoredState(
+                tables=Tables(self._limits),
+                machine=machine,
+                at=NOTHING,
+                log_time=0,
+                digest=0,
+                versions=self.first_versions,
+                origin=origin,
+            )
         )
 
     @property
@@ -313,6 +317,11 @@ class Applier:
         return machine is not None and machine.last_attached_checkpoint().entry == self.applied.index
 
     @property
+    def tables(self) -> Tables:
+        """The built-in tables. Callers must not change them."""
+        return self._runner.tables
+
+    @property
     def sessions(self) -> Sessions:
         """The session table. Callers must not change it."""
         return self._runner.sessions
@@ -320,12 +329,12 @@ class Applier:
     @property
     def timers(self) -> Timers:
         """The timer table. Callers must not change it."""
-        return self._runner.timers
+        return self._runner.tables.timers
 
     @property
     def outbox(self) -> Outbox:
         """The events that handlers have yet to handle. Callers must not change it."""
-        return self._runner.outbox
+        return self._runner.tables.outbox
 
     @property
     def seal(self) -> Seal | None:
@@ -340,7 +349,7 @@ class Applier:
     @property
     def group_list(self) -> GroupList:
         """The cluster's other groups; empty except in group 0. Safe to read while a command runs."""
-        return self._runner.groups.listed
+        return self._runner.tables.groups.listed
 
     def skip_to(self, at: EntryId, log_time: Micros, *, sealed_by: ClusterId | None) -> None:
         """Skip the entries up to a split's seal, which are lost. Only for the initial state of a new cluster."""
@@ -356,7 +365,7 @@ class Applier:
     def adopt_group_list(self, listed: GroupList) -> None:
         """Replace the group list if `listed` is newer. Only for the initial state of a new cluster."""
         if listed.changes > self.group_list.changes:
-            self._runner.groups.listed = listed
+            self._runner.tables.groups.listed = listed
 
     @property
     def stopped(self) -> ApplyStopped | None:
@@ -503,7 +512,7 @@ class Applier:
             runner.machine.shift_times(gap)
         if self.versions.level >= KEEPS_TIME:
             self._clock_offset += gap
-            runner.timers.left_out = self._clock_offset
+            runner.tables.timers.left_out = self._clock_offset
 
     def _set_log_time(self, log_time: Micros) -> None:
         self.log_time = self._runner.log_clock.log_time = log_time
@@ -594,8 +603,8 @@ class Applier:
                 )
                 rows = runner.event_buffer.rows
             self.digest = xxhash.xxh3_64_intdigest(_encode_results(rows), self.digest)
-            if runner.outbox.queues:
-                runner.outbox.add_events(rows, entry.log_time)
+            if runner.tables.outbox.queues:
+                runner.tables.outbox.add_events(rows, entry.log_time)
         if runner.timer_changes:
             self.digest = xxhash.xxh3_64_intdigest(_encode_results(runner.timer_changes), self.digest)
         # Replicas may have failed at different points and still agree on the result FAULT. Only a hash of the whole
@@ -631,8 +640,7 @@ class Applier:
     def _change_seal(self, change: SealChange) -> None:
         runner, seal, versions = self._runner, self.seal, self.versions
         if seal is None:
-            # Unhandled events have no key, so no child could take them over in order.
-            if change.action is SealAction.SEAL and not runner.outbox.has_events:
+            if change.action is SealAction.SEAL and not runner.tables.why_not_sealable():
                 runner.seal = Seal(
                     change.cluster,
                     change.attempt,
@@ -651,7 +659,7 @@ class Applier:
             self._repair_timers(seal.versions.level)
         elif change.action is SealAction.RELEASE:
             runner.seal = msgspec.structs.replace(seal, is_released=True)
-            runner.sessions, runner.timers = Sessions(self._limits), Timers()
+            runner.replace_tables(runner.tables.after_split(of_child=False))
             runner.replace_machine(self.class_versions.new_machine(versions.command_version), versions.level)
             self._change_versions(Versions(versions.level, seal.command_version))
 
@@ -665,8 +673,8 @@ class Applier:
             since = min(self.deployment.since, self.applied.index)
             self.deployment = msgspec.structs.replace(self.deployment, since=since)
         self._group = group
-        # The child's leader declares the handlers again, under a history that gives their events other keys.
-        self._runner.seal, self._runner.outbox, self._runner.groups.listed = None, Outbox(), NO_GROUPS
+        self._runner.seal = None
+        self._runner.replace_tables(self.tables.after_split(of_child=True))
 
     def _change_versions(self, versions: Versions) -> None:
         """Adopt the versions of a new membership, and migrate to a newer class of the state machine if one is due."""
@@ -728,13 +736,8 @@ class Applier:
     def _machine_of(self, number: int) -> StateMachine | None:
         if number == MACHINE:
             return self._runner.machine
-        if number == TIMERS and self.versions.level >= HAS_TIMERS:
-            return self._runner.timers
-        if number == OUTBOX and self.versions.level >= HAS_HANDLERS:
-            return self._runner.outbox
-        if number == GROUPS and self._group == META_GROUP:
-            return self._runner.groups
-        return self._runner.sessions if number == SESSIONS else None
+        # Only nodes call the group list. They check the level of the membership, which may not be applied yet.
+        return self.tables.find(number, self._group, LEVEL if number == GROUPS else self.versions.level)
 
     def query(self, body: bytes, *, machine: int = MACHINE) -> Result:
         """Answer a query from the current state. Call this only between two commands.
@@ -821,13 +824,7 @@ class Applier:
             seal=self.seal,
             deployment=self.deployment,
         )
-        return StateView(
-            head,
-            self._runner.sessions.capture(),
-            self._isolation.run(self._capture_machine),
-            self.timers.capture(),
-            self.outbox.capture(),
-        )
+        return StateView(head, self.tables.capture(), self._isolation.run(self._capture_machine))
 
     def _capture_machine(self) -> object:
         machine = self._runner.machine
@@ -843,19 +840,13 @@ class Applier:
         if isinstance(state, ComposedState) and versions is not None and versions.level < COMPOSES_STATE:
             return self._isolation.iterate(self._write_split(state, view))
         machine = self._isolation.iterate(self._runner.machine.write(view.machine))
-        return write_stream(view.head, (self._write_tables(view), machine))
+        return write_stream(view.head, (self.tables.write(view.tables), machine))
 
     def _write_split(self, state: ComposedState, view: StateView) -> Iterator[bytes]:
         """Write a stream that members of earlier releases can read too."""
         chunks, extension = state.split(cast("dict[str, object]", view.machine))
         head = msgspec.structs.replace(view.head, extension=extension)
-        yield from write_stream(head, (self._write_tables(view), chunks))
-
-    def _write_tables(self, view: StateView) -> Iterator[bytes]:
-        """Serialize the first section of a snapshot: the session table, any pending timers, and the outbox."""
-        return chain(
-            self.sessions.write(view.sessions), self.timers.write(view.timers), self.outbox.write(view.outbox)
-        )
+        yield from write_stream(head, (self.tables.write(view.tables), chunks))
 
     def write_shared(self, view: StateView) -> Iterator[bytes | SharedFile]:
         """Serialize a captured view like `write`, but refer to immutable files instead of copying them.
@@ -867,7 +858,7 @@ class Applier:
             return self.write(view)
         head = msgspec.structs.replace(view.head, format=WITH_FILES)
         pieces = self._isolation.iterate(machine.write_shared(view.machine))
-        return write_stream(head, (self._write_tables(view), pieces))
+        return write_stream(head, (self.tables.write(view.tables), pieces))
 
     def restore(self, chunks: Iterable[bytes | SharedFile]) -> None:
         """Replace the state with the one in a snapshot stream. On failure the state is unchanged.
@@ -905,11 +896,7 @@ class Applier:
         self._entry = None
         self.may_have_diverged = False
         self.failed_migration = rebuilt.failed_migration
-        rebuilt.timers.left_out = rebuilt.clock_offset
-        self._runner.replace_state(
-            rebuilt.sessions, rebuilt.timers, rebuilt.outbox, rebuilt.machine, rebuilt.versions.level
-        )
-        self._runner.groups.listed = rebuilt.groups or NO_GROUPS
+        self._runner.replace_state(rebuilt.tables, rebuilt.machine, rebuilt.versions.level)
 
 
 class CommandChecks:

@@ -16,7 +16,6 @@ from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.division import NotDivisible, Owns, keep_keys, unwrapped_class
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, shard_of
-from raftlog.machine.timer_table import Timer
 from raftlog.machine.typed_machine import method_name_in
 
 _FAN_OUT = 4
@@ -68,13 +67,11 @@ class Division:
     def _keep(self, copy: Applier, part: Sequence[int]) -> "Division | None":
         """Reduce a copy to one of the `parts`. Return the next round, or None if the copy is now a child."""
         assert list(part) in self.parts, f"{part} is not among {self.parts}"
-        if copy.outbox.has_events:
-            raise NotDivisible(
-                "its handlers have unhandled events: let them finish (`raftlog handlers list`)"
-            )
+        if reason := copy.tables.why_not_sealable():
+            raise NotDivisible(reason)
         copy.rewind_as_child(self._children[part[0]])
         copy.run_isolated(keep_keys, copy.machine, Owns(part, self._children, self._shards))
-        copy.timers.keep(partial(self._keeps_timer, copy, set(part)))
+        copy.tables.divide(partial(self._owns_call, copy, set(part)))
         if len(part) > 1:
             return Division({shard: self._children[shard] for shard in part}, self._shards)
         copy.digest = state_digest(copy, in_parts=False)().digest
@@ -83,15 +80,15 @@ class Division:
             copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.deployment.number, copy.digest)
         return None
 
-    def _keeps_timer(self, copy: Applier, part: set[int], timer: Timer) -> bool:
+    def _owns_call(self, copy: Applier, part: set[int], body: bytes) -> bool:
         try:
-            call = call_in(unwrapped_class(copy.class_versions.newest), timer.call)
-            shard = shard_of(call, timer.call, self._shards)
+            call = call_in(unwrapped_class(copy.class_versions.newest), body)
+            shard = shard_of(call, body, self._shards)
         except MalformedCall:
             shard = -1
         except NotShardable as error:
             raise NotDivisible(
-                f"a pending timer for {method_name_in(timer.call)} fits no single shard, so let it run first: {error}"
+                f"a pending timer for {method_name_in(body)} fits no single shard, so let it run first: {error}"
             ) from None
         # A timer that fits no child stays with the first child, like the data that it will change.
         return shard is None or (shard if shard in self._children else self.parts[0][0]) in part

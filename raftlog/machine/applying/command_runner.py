@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
-from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, MANY_GROUPS, SPLITS_SHARDS
+from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.versions import KNOWS_CALLERS, SPLITS_SHARDS
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.default_dicts import DefaultDicts
 from raftlog.machine.applying.faults import (
@@ -21,10 +21,8 @@ from raftlog.machine.applying.faults import (
     stops_applying,
 )
 from raftlog.machine.event import EventBuffer
-from raftlog.machine.groups import Groups
 from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
-from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import (
     BindsToSessions,
     ExplainsCommands,
@@ -39,18 +37,17 @@ from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
 from raftlog.machine.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.state_machine import (
-    GROUPS,
     MACHINE,
     MALFORMED_VERSION,
-    OUTBOX,
     SESSIONS,
     TIMERS,
     ApplyStopped,
     Context,
     StateMachine,
 )
+from raftlog.machine.tables import RUNS_UNDER_SEAL, TABLES, Tables
 from raftlog.machine.timer_requests import KeptTimerChange, TimerChange
-from raftlog.machine.timer_table import Timer, Timers, describe_timer_command
+from raftlog.machine.timer_table import Timer
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
 from raftlog.machine.undo import Undo
 
@@ -91,9 +88,9 @@ class CommandRunner:
     - Nothing runs after `stop`, because the state may be half changed.
     """
 
+    tables: Tables
     sessions: Sessions
-    timers: Timers
-    outbox: Outbox
+    """The session table of `tables`, which nearly every command needs."""
     machine: StateMachine
     context: Context
     event_buffer: EventBuffer
@@ -123,8 +120,6 @@ class CommandRunner:
         self._on_fault = on_fault
         self.log_clock = LogClock()
         self.leader_view = LeaderView()
-        self.groups = Groups()
-        """The state machine that holds the group list; empty except in group 0."""
         self.max_durations = MaxDurations()
         """The longest recent duration of each command, by method name."""
         self.commands: Sequence[Command] = ()
@@ -142,18 +137,18 @@ class CommandRunner:
         self.seal_change: SealChange | None = None
         """The current entry's change of the seal."""
 
-    def replace_state(
-        self, sessions: Sessions, timers: Timers, outbox: Outbox, machine: StateMachine, level: int
-    ) -> None:
+    def replace_state(self, tables: Tables, machine: StateMachine, level: int) -> None:
         """Switch to a new state at this feature level, and discard the current entry."""
-        self.sessions = sessions
-        self.timers = timers
-        self.outbox = outbox
+        self.replace_tables(tables)
         self.commands = ()
         self.results = []
         self.may_have_diverged = False
         self.stopped = self.seal_change = None
         self.replace_machine(machine, level)
+
+    def replace_tables(self, tables: Tables) -> None:
+        """Switch to other built-in tables. If the session table is new, call `replace_machine` next."""
+        self.tables, self.sessions = tables, tables.sessions
 
     def replace_machine(self, machine: StateMachine, level: int) -> None:
         """Switch to another instance of the user's state machine, keeping the built-in tables."""
@@ -254,7 +249,7 @@ class CommandRunner:
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
         # Not even the session table may change: the children have copies of it, and take the retry.
-        if self.seal is not None and (command.client_id or command.machine not in (GROUPS, OUTBOX, SEAL)):
+        if self.seal is not None and (command.client_id or command.machine not in RUNS_UNDER_SEAL):
             results.append(SEALED)
             return
         self.context.ordinal = ordinal
@@ -276,21 +271,18 @@ class CommandRunner:
                 result = self._run_on_timers(command, ordinal)
             elif ordinal in self.skips:
                 result = SKIPPED
-            elif (
-                command.machine == GROUPS and self._group == META_GROUP and self.context.level >= MANY_GROUPS
-            ):
-                result = self.groups.apply(command.body, self.context)
             elif command.machine == MACHINE and command.machine_version == MALFORMED_VERSION:
                 result = NO_MATCHING_METHOD
             elif command.machine == MACHINE and command.machine_version <= self._class_versions.version:
                 self.context.version = command.machine_version
                 result = self._call(self.machine.apply, command.body, self.context)
-            elif command.machine == OUTBOX and self.context.level >= HAS_HANDLERS:
-                result = self.outbox.apply(command.body, self.context)
+            elif command.machine in (SESSIONS, MACHINE):
+                result = self._run_on_sessions(command)
             elif command.machine == SEAL and self.context.level >= SPLITS_SHARDS:
                 self.seal_change, result = decode_seal_change(command.body), Result(Kind.OK)
             else:
-                result = self._run_on_sessions(command)
+                table = self.tables.find(command.machine, self._group, self.context.level)
+                result = NO_MACHINE if table is None else table.apply(command.body, self.context)
         except BaseException as error:  # noqa: BLE001 - a machine's bug must not end its replica
             result = self._handle_fault(command, ordinal, error)
         if type(admitted) is Session:
@@ -322,17 +314,17 @@ class CommandRunner:
                 or results[change.ordinal].kind in TAKES_EFFECT
                 or type(change) is KeptTimerChange
             ):
-                self.timers.change(change, context.index)
+                self.tables.timers.change(change, context.index)
                 self.timer_changes.append(change)
                 if context.undo is not None and change.name is None:
-                    context.undo.add_timer(self.timers.last_number)
+                    context.undo.add_timer(self.tables.timers.last_number)
         context.timer_changes.clear()
 
     def _run_on_timers(self, command: Command, ordinal: int) -> Result:
         """Run a command of the timer table. If it fires a timer, run the timer's call and return that call's result."""
         self._apply_timer_changes()
-        result = self.timers.apply(command.body, self.context)
-        if (timer := self.timers.pop_fired()) is None:
+        result = self.tables.timers.apply(command.body, self.context)
+        if (timer := self.tables.timers.pop_fired()) is None:
             return result
         if ordinal in self.skips:  # the timer is removed all the same, or it would be proposed again
             return SKIPPED
@@ -357,13 +349,8 @@ class CommandRunner:
         )
 
     def _run_on_sessions(self, command: Command) -> Result:
-        """Run a command of the session table, or handle a command with an unknown state machine or version."""
-        if command.machine == SESSIONS:
-            machine: StateMachine = self.sessions
-        elif command.machine == MACHINE:
-            machine = self.machine
-        else:
-            return NO_MACHINE
+        """Run a command of the session table, or raise for a command of an unknown version."""
+        machine = self.sessions if command.machine == SESSIONS else self.machine
         known_version = machine.version if machine is self.sessions else self._class_versions.version
         if command.machine_version > known_version:
             raise NewerCommandVersion(
@@ -399,7 +386,7 @@ class CommandRunner:
     def repair_timers(self) -> None:
         """Let a state machine that `RepairsTimers` do so, after the commands of an entry. Raises ApplyStopped."""
         if isinstance(self.machine, RepairsTimers):
-            self._run_hook("repair_dropped_timers", self.timers.due_of)
+            self._run_hook("repair_dropped_timers", self.tables.timers.due_of)
 
     def _run_hook(self, name: str, *args: object) -> None:
         """Call a method of the state machine with the context. An exception is handled as in a command.
@@ -456,16 +443,13 @@ class CommandRunner:
 
     def method_of(self, command: Command) -> str:
         """Return the name of a command for logs and metrics."""
-        if command.machine == TIMERS:
-            return describe_timer_command(self.machine.name, command.body)
-        if command.machine == GROUPS:
-            return self.groups.method_of(command.body)
         if command.machine == SEAL:
             return "raftlog.seal"
-        if command.machine == OUTBOX:
-            return self.outbox.method_of(command.body)
-        machine: StateMachine = self.sessions if command.machine == SESSIONS else self.machine
-        return machine.method_of(command.body)
+        if (table := TABLES.get(command.machine)) is None:
+            return self.machine.method_of(command.body)
+        if table.describe is not None:
+            return table.describe(self.machine.name, command.body)
+        return self.tables[command.machine].method_of(command.body)
 
 
 class ClockPacing:

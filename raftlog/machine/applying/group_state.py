@@ -5,17 +5,16 @@
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import xxhash
 
 from raftlog.core.deployment import Deployment
 from raftlog.core.digests import Origin
-from raftlog.core.group_list import GroupList
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.outbox import Outbox, is_chunk_of_outbox
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, part_for
@@ -28,9 +27,9 @@ from raftlog.machine.saving.stream_format import (
     StreamReader,
 )
 from raftlog.machine.seal import Seal
-from raftlog.machine.sessions import SessionLimits, Sessions
+from raftlog.machine.sessions import SessionLimits
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.timer_table import Timers, is_chunk_of_timers
+from raftlog.machine.tables import Tables, TablesView
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
 
@@ -42,17 +41,15 @@ class StateView:
     """An immutable view of a group's state after one entry, which can be serialized while applying continues."""
 
     head: SnapshotHead
-    sessions: object
+    tables: TablesView
     machine: object
-    timers: object
-    outbox: object
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class RestoredState:
     """A state that was restored from a snapshot and is not in use yet."""
 
-    sessions: Sessions
+    tables: Tables
     machine: StateMachine
     at: EntryId
     log_time: Micros
@@ -64,11 +61,8 @@ class RestoredState:
     clock_offset: Micros = 0
     """The sum of the gaps in log time between leaders."""
     failed_migration: FailedMigration | None = None
-    timers: Timers = field(default_factory=Timers)
-    groups: GroupList | None = None
     missing: tuple[str, ...] = ()
     """Attributes and base classes that have their initial state, because an earlier release did not save them."""
-    outbox: Outbox = field(default_factory=Outbox)
     seal: Seal | None = None
     deployment: Deployment | None = None
 
@@ -90,7 +84,8 @@ def rebuild(
     if head.group != group:
         raise SnapshotRefused(f"the snapshot is of group {head.group}, not of group {group}")
     check_head(head)
-    sessions, name = Sessions(limits), class_versions.name
+    tables = Tables(limits)
+    sessions, name = tables.sessions, class_versions.name
     if tuple(name for name, _ in head.machines) != (sessions.name, name):
         stored_names = ", ".join(name for name, _ in head.machines)
         raise SnapshotRefused(f"the snapshot holds {stored_names}; this node runs {sessions.name}, {name}")
@@ -102,10 +97,8 @@ def rebuild(
             f"the snapshot holds version {class_version} of {name}, and the class has no predecessor of that version"
         )
     # The first section holds the built-in tables; the second holds the user's state machine.
-    timers, outbox = Timers(), Outbox()
-    other_chunks = restore_table(timers, is_chunk_of_timers, reader.parts())
-    session_chunks = restore_table(outbox, is_chunk_of_outbox, other_chunks)
-    _restore_machine(sessions, head.machines[0][1], session_chunks, sessions.restore)
+    _restore_machine(sessions, head.machines[0][1], tables.restore(reader.parts()), sessions.restore)
+    tables.groups.listed, tables.timers.left_out = head.groups or NO_GROUPS, head.left_out
     composed = False
     if head.format == WITH_FILES:
         if not isinstance(machine, SharesFiles):
@@ -131,33 +124,19 @@ def rebuild(
     origin = _origin_after(head.origin, class_versions.code, head.at.index)
     failed = head.failed_migration or class_versions.failed_migration(machine, versions.command_version)
     return RestoredState(
-        sessions,
-        machine,
-        head.at,
-        head.log_time,
-        head.digest,
-        versions,
-        origin,
-        head.left_out,
-        failed,
-        timers,
-        head.groups,
-        missing,
-        outbox,
-        head.seal,
-        head.deployment,
+        tables=tables,
+        machine=machine,
+        at=head.at,
+        log_time=head.log_time,
+        digest=head.digest,
+        versions=versions,
+        origin=origin,
+        clock_offset=head.left_out,
+        failed_migration=failed,
+        missing=missing,
+        seal=head.seal,
+        deployment=head.deployment,
     )
-
-
-def restore_table(
-    table: StateMachine, is_own: Callable[[bytes], bool], chunks: Iterable[bytes]
-) -> Iterator[bytes]:
-    """Restore a built-in table from its chunks in a snapshot's first section, and yield the remaining chunks."""
-    for chunk in chunks:
-        if is_own(chunk):
-            table.restore((chunk,), table.version)
-        else:
-            yield chunk
 
 
 def _origin_after(previous: Origin, code: int, index: Index) -> Origin:

@@ -16,9 +16,6 @@ from raftlog.machine.state_machine import StateMachine
 MAX_PARTS: Final = 200
 """The max number of parts that get a digest of their own. All further parts share one digest."""
 _OTHERS: Final = "others"
-_CLIENTS: Final = "client sessions"
-_TIMERS: Final = "pending timers"
-_OUTBOX: Final = "unhandled events"
 _LENGTH_AND_SUM = struct.Struct("<QQ")
 
 
@@ -28,20 +25,12 @@ def state_digest(applier: Applier, *, in_parts: bool) -> Callable[[], StateDiges
     The function may run in another thread while applying continues. With `in_parts`, the result also has a digest
     for each named part of the state.
     """
-    index, machine, sessions = applier.applied.index, applier.machine, applier.sessions
-    timers, has_timers = applier.timers, len(applier.timers) > 0
-    sessions_view = sessions.capture()
+    index, machine, tables = applier.applied.index, applier.machine, applier.tables
+    tables_view = tables.capture()
     machine_view = applier.run_isolated(machine.capture)
-    timers_view = timers.capture()
-    outbox = applier.outbox
-    outbox_view = outbox.capture() if outbox.queues else None
 
     def compute() -> StateDigest:
-        parts = {_CLIENTS: _digest(sessions, sessions.write(sessions_view))}
-        if has_timers:
-            parts[_TIMERS] = _digest(timers, timers.write(timers_view))
-        if outbox_view is not None:
-            parts[_OUTBOX] = _digest(outbox, outbox.write(outbox_view))
+        parts = {name: _digest(table, chunks) for name, table, chunks in tables.digest_parts(tables_view)}
         for name, pieces in state_parts(machine, machine_view, "named" if in_parts else "whole"):
             name = name if name in parts or len(parts) < MAX_PARTS else _OTHERS
             parts[name] = _digest(machine, pieces, parts.get(name, 0))

@@ -86,7 +86,7 @@ class Takeover:
         """Check that the class decodes pending timers and unhandled events, and reads no name as another."""
         machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
         values = [getattr(machine, name, None) for name in (machine._state.names if machine._state else ())]
-        for timer in state.timers.in_order():
+        for timer in state.tables.timers.in_order():
             if problem := machine.check(timer.call):
                 self._lose(f"a pending timer would fail: {problem}")
             elif isinstance(machine, Machine):
@@ -94,7 +94,7 @@ class Takeover:
                     values.append(machine._commands.decode(timer.call))
         for name, handler in handlers_of(newest).items():
             decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
-            for event in queue.events if (queue := state.outbox.queues.get(name)) else ():
+            for event in queue.events if (queue := state.tables.outbox.queues.get(name)) else ():
                 try:
                     values += [decoders[event.kind](event.body)] if event.kind in decoders else []
                 except USER_ERRORS as error:

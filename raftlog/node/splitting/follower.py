@@ -123,7 +123,7 @@ class SplitFollower:
 
     def _propose(self, replica: Replica, change: SealChange) -> None:
         group = replica.group
-        is_early = change.action is SealAction.SEAL and replica.applier.outbox.has_events
+        is_early = change.action is SealAction.SEAL and replica.applier.tables.why_not_sealable()
         if group not in self._proposing and not is_early and not replica.membership.versions.why_no_splits():
             self._proposing.add(group)
             replica.proposals.submit([change.command], lambda results: self._proposing.discard(group))

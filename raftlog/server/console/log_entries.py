@@ -11,7 +11,8 @@ from raftlog.machine.call_errors import call_error
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
-from raftlog.machine.state_machine import GROUPS, MACHINE, OUTBOX, SESSIONS, TIMERS, StateMachine
+from raftlog.machine.state_machine import MACHINE, StateMachine
+from raftlog.machine.tables import TABLES, display_name
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.console.page import explain, sentence
 from raftlog.util.text import printable
@@ -39,7 +40,7 @@ def entry_rows(
 
 def without_arguments(rows: Iterable[dict[str, object]]) -> list[dict[str, object]]:
     """Return rows that name only the commands, for a state machine whose log may have erased data."""
-    return [row | {"text": str(row["text"]).partition("(")[0]} for row in rows]
+    return [row | {"text": str(row["text"]).partition("(")[0].rstrip()} for row in rows]
 
 
 def _rows(
@@ -106,17 +107,15 @@ def _reason(command: Command, result: Result, kind: type[StateMachine]) -> str:
 def _format_call(command: Command) -> str:
     """Format a command like a Python call, such as `take("tea", 2)`, or by its size if it is raw bytes."""
     if command.machine == SEAL:
-        return "a step of a split"
+        return display_name(command)
     try:
         name, *arguments = split_call(command.body)
     except (ValueError, RecursionError):
         return f"{len(command.body)} bytes"
-    if command.machine == GROUPS:
-        del arguments[2:]  # name and class; its members follow
-    table_prefix = {SESSIONS: "session ", TIMERS: "timer ", GROUPS: "machine ", OUTBOX: "handler "}.get(
-        command.machine, ""
-    )
-    return _shorten(f"{table_prefix}{name}({', '.join(map(_format_argument, arguments))})")
+    if (table := TABLES.get(command.machine)) is not None:
+        name, arguments = display_name(command), arguments[: table.shown_arguments]
+    text = ", ".join(map(_format_argument, arguments))
+    return _shorten(f"{name} {text}" if str(name).endswith(")") else f"{name}({text})")
 
 
 def _format_argument(value: object) -> str:

@@ -307,9 +307,7 @@ def test_snapshots_keep_the_format_of_the_base_until_the_level_rises(make: Any, 
 def test_a_composed_snapshot_opens_below_its_level() -> None:
     lived = applier_at_level(Shop, COMPOSES_STATE - 1)
     view = lived.capture()
-    written = write_stream(
-        view.head, (lived.sessions.write(view.sessions), lived.machine.write(view.machine))
-    )
+    written = write_stream(view.head, (lived.tables.write(view.tables), lived.machine.write(view.machine)))
     restored = lived.rebuild(written)
     assert (restored.machine.orders, restored.missing) == (["tea"], ())
 

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from raftlog.machine import outbox as module
-from raftlog.machine.applying.group_state import restore_table
 from raftlog.machine.event import Emitted, Position
-from raftlog.machine.outbox import Declaration, Outbox, is_chunk_of_outbox
+from raftlog.machine.outbox import Declaration, Outbox
+from raftlog.machine.tables import Tables
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -43,8 +43,9 @@ def test_the_queues_equal_a_model(seed, monkeypatch):
             case "remove":
                 is_removable = name in queues and name not in declared
                 assert outbox.remove(name) == (len(queues.pop(name)) if is_removable else None)
-        chunks, outbox = list(outbox.write(outbox.capture())), Outbox()
-        assert list(restore_table(outbox, is_chunk_of_outbox, [b"sessions", *chunks])) == [b"sessions"]
+        chunks, tables = list(outbox.write(outbox.capture())), Tables()
+        outbox = tables.outbox
+        assert list(tables.restore([b"sessions", *chunks])) == [b"sessions"]
         statuses = list(outbox.statuses(index, index, 0))
         assert {each.name: (each.backlog, each.position) for each in statuses} == {
             each: (len(events), f"{events[0][0]}.0.0" if events else "") for each, events in queues.items()

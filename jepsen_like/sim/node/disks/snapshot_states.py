@@ -144,10 +144,10 @@ def hash_of(applier: Applier) -> int:
 
 
 def encoded_state(applier: Applier) -> EncodedState:
-    """Return the serialized session table and the serialized state machine."""
-    machines: tuple[StateMachine, StateMachine] = applier.sessions, applier.machine
-    sessions, machine = (b"".join(part.write(part.capture())) for part in machines)
-    return sessions, _common_topics(applier.machine) or machine
+    """Return the serialized built-in tables, except for the group list, and the serialized state machine."""
+    tables, machine = applier.tables, applier.machine
+    state = _common_topics(machine) or b"".join(machine.write(machine.capture()))
+    return b"".join(tables.write(tables.capture())), state
 
 
 def _common_topics(machine: StateMachine) -> bytes:
