@@ -42,5 +42,5 @@ up, and tells that voter to campaign at once.
 - Entries carry a *log time* that follows the wall clocks of a quorum (`leadership/log_clock.py`).
 
 The other modules hold plain values: `ids`, `entry`, `message`, `persistent_state`, `settings`, `status`, `versions`,
-`group_list`, and that list's records `placement` and `split`.
+`group_list`, and that list's records `placement` and `split`. `topology` derives each group's role from the list.
 """

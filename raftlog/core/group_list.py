@@ -7,6 +7,7 @@ The encoded list is hashed, so a list without placement must have the same bytes
 omitted at their defaults. The earlier fields get their defaults from factories, which msgspec never omits.
 """
 
+import weakref
 from bisect import bisect_left
 from collections.abc import Collection, Mapping
 from operator import attrgetter
@@ -17,6 +18,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
 from raftlog.core.split import Birth, Split
+from raftlog.core.topology import Group, Topology
 
 MAX_GROUPS = 256
 """The max number of state machines in a cluster, and of placed replicas per node."""
@@ -25,6 +27,8 @@ MAX_SHARDS = 1024
 MAX_PLACED_GROUPS = 4096
 
 _DEFAULT_POLICY = PlacementPolicy()
+_topologies: dict[int, Topology] = {}
+"""By the `id` of each live list. A list is replicated state, which other threads save, so it holds no cache itself."""
 
 
 class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -77,7 +81,7 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         return without_shard(self.name)
 
 
-class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, weakref=True):
     """The groups of a cluster other than group 0.
 
     Invariants: `groups` is sorted by id; ids are below `next_id` and never reused; names are unique, and so are
@@ -101,6 +105,20 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The name of each state machine whose last split was cancelled, with the reason."""
     unused_ids: tuple[tuple[int, int], ...] = ()
     """The half-open ranges of ids that cancelled splits had reserved. Archives must not take them for lost groups."""
+
+    @property
+    def topology(self) -> Topology:
+        """The roles of all groups. Group 0 has no class there, and no name until the list has changed."""
+        if (topology := _topologies.get(id(self))) is None:
+            topology = _topologies[id(self)] = self.topology_with("", "")
+            weakref.finalize(self, _topologies.pop, id(self), None)
+        return topology
+
+    def topology_with(self, first_name: str, first_class: str) -> Topology:
+        """Return the topology with the class of group 0, and with its name unless the list has a name."""
+        first = Group.of(META_GROUP, self.first_name or first_name, class_name=first_class)
+        others = (Group.of(each.id, each.name, each.shard, each.shards, each.machine) for each in self.groups)
+        return Topology((first, *others), self.splits)
 
     @property
     def is_splitting(self) -> bool:

@@ -5,6 +5,7 @@ Nodes build the directory from the group list and send it to clients.
 
 from bisect import bisect_left
 from collections.abc import Collection, Iterable
+from functools import cached_property
 from operator import attrgetter
 
 import msgspec
@@ -12,6 +13,7 @@ import msgspec
 from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId
 from raftlog.core.split import Split, is_layout_name, layout_name, public_name
+from raftlog.core.topology import Group, Topology
 from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
 from raftlog.machine.split_routing import original_group
 from raftlog.machine.state_machine import StateMachine
@@ -83,7 +85,7 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.machine_name} ({self.classes[0]})"
 
 
-class MachineDirectory(msgspec.Struct, frozen=True):
+class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
     """The state machines of a cluster, starting with the one in group 0.
 
     A call that names no state machine goes to the one whose class defines the method. If several match, the one
@@ -99,6 +101,15 @@ class MachineDirectory(msgspec.Struct, frozen=True):
 
     Group 0 always stays in `machines`. After its split it has a layout name there, and no class and no events.
     """
+
+    @cached_property
+    def topology(self) -> Topology:
+        """The roles of the groups of all layouts."""
+        groups = (
+            Group.of(each.group, each.name, each.shard, each.shards, each.classes[0])
+            for each in self.machines + self.other_layouts
+        )
+        return Topology(groups, self.splits)
 
     @property
     def by_age(self) -> list[ServedMachine]:
