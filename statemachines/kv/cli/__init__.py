@@ -16,7 +16,7 @@ import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
@@ -78,7 +78,9 @@ from statemachines.kv.cli.past_commands import (
 )
 from statemachines.kv.cli.transfer_commands import export, import_
 from statemachines.kv.cli.txn_syntax import parse_condition, parse_operation, parse_script
-from statemachines.kv.watch import Watch
+
+if TYPE_CHECKING:
+    from statemachines.kv.watch import Watch
 
 
 class _Commands(click.Group):
@@ -450,6 +452,8 @@ def watch(
             raise click.UsageError("give --from or --since, not both")
         print_changes(raftlog, prefix, since)
         return
+    from statemachines.kv.watch import Watch
+
     watches: list[Watch] = []
 
     def watch(client: Client) -> AsyncIterator[Changed]:
@@ -480,7 +484,7 @@ for _command in (export, import_, history, diff, rollback, erase, retention, quo
     kv.add_command(_command)
 
 
-async def _warn_of_outages(watch: Watch) -> AsyncIterator[Changed]:
+async def _warn_of_outages(watch: "Watch") -> AsyncIterator[Changed]:
     """Yield a watch's changes, and say on standard error when shards become unavailable or recover."""
     timer: asyncio.TimerHandle
 

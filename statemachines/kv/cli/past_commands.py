@@ -14,7 +14,6 @@ from statemachines.kv import Change, Difference, KeyValue, Listing, RolledBack, 
 from statemachines.kv.cli.export_file import value_as_json
 from statemachines.kv.cli.output import as_line, keys_text, progress_bar
 from statemachines.kv.moments import parse_moment
-from statemachines.kv.watch import watch_since
 
 MOMENT = ParsedType("version|time", parse_moment)
 _MOMENT_HELP = "a version, or a time such as '10min ago' or '2026-05-01 14:04'."
@@ -169,6 +168,8 @@ def listing_as_of(
 
 def print_changes(raftlog: Invocation, prefix: str, since: int | datetime) -> None:
     """Print the changes after a version or a time, until interrupted."""
+    from statemachines.kv.watch import watch_since
+
     with raftlog.connect(KeyValue) as client:
         for change in client.follow(lambda client: watch_since(client, prefix, since)):
             raftlog.answer(_change_as_json(change), _change_line(change))

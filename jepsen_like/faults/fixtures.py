@@ -1,0 +1,109 @@
+"""The faults that a test begins and ends itself, through the methods of a fixture."""
+
+from typing import Any, TypeAlias
+
+from jepsen_like.faults.base import Fault
+from jepsen_like.faults.infrastructure import (
+    Crash,
+    Damage,
+    DiskFull,
+    DiskSlow,
+    DiskStall,
+    Drift,
+    Kill,
+    OneWay,
+    Partition,
+    Pause,
+    SlowLink,
+    Stop,
+    WallJump,
+    Wipe,
+)
+from raftlog.core.ids import Micros
+
+
+class RollingUpgrade(Fault, frozen=True, kw_only=True):
+    """A restart of `nodes`, one at a time, with another class. The other nodes follow when the fault ends."""
+
+    nodes: tuple[str, ...]
+    to: Any
+    """The class, or a value for `raftlog serve --machine`."""
+
+
+class CompactEvents(Fault, frozen=True, kw_only=True):
+    """The deletion of all retained events on all nodes, as if newer events had displaced them."""
+
+
+class RejectSubscribers(Fault, frozen=True, kw_only=True):
+    """A period in which a node has reached its limit of subscribers."""
+
+    node: str
+
+
+class CutOff(Fault, frozen=True, kw_only=True):
+    """A partition between an application and all nodes. Nothing that either side sends meanwhile ever arrives."""
+
+    application: str
+
+
+class Delay(Fault, frozen=True, kw_only=True):
+    """An extra `delay` for an application's requests, or for its `responses`."""
+
+    application: str
+    delay: Micros
+    responses: bool = False
+
+
+class LoseRequest(Fault, frozen=True, kw_only=True):
+    """The loss of an application's next requests that match `call`, or of its next writes."""
+
+    application: str
+    call: str = ""
+    times: int = 1
+
+
+class LoseResponse(Fault, frozen=True, kw_only=True):
+    """Like `LoseRequest`, but the requests run, and their responses are lost."""
+
+    application: str
+    call: str = ""
+    times: int = 1
+
+
+class ResetConnections(Fault, frozen=True, kw_only=True):
+    """A reset of all connections of an application."""
+
+    application: str
+
+
+class ExpireSessions(Fault, frozen=True, kw_only=True):
+    """The loss of an application's commands and renewals until its sessions have expired.
+
+    With `during`, the fault begins with the lost response to the next command of that name.
+    """
+
+    application: str
+    during: str = ""
+
+
+ApplicationFault: TypeAlias = CutOff | Delay | LoseRequest | LoseResponse | ResetConnections | ExpireSessions
+FixtureOnly: TypeAlias = RollingUpgrade | CompactEvents | RejectSubscribers | ApplicationFault
+"""The faults that no plan can contain."""
+FixtureFault: TypeAlias = (
+    Crash
+    | Kill
+    | Stop
+    | Pause
+    | Wipe
+    | Partition
+    | OneWay
+    | SlowLink
+    | Drift
+    | WallJump
+    | DiskStall
+    | DiskSlow
+    | DiskFull
+    | Damage
+    | FixtureOnly
+)
+"""The faults that the fixtures `cluster` and `raft_cluster` have as methods."""
