@@ -441,6 +441,7 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
             "vocabulary": answer.can.vocabulary or 1,
             "runtime": dict(sorted(answer.runtime.items())),
             "impairments": list(answer.impairments),
+            "conditions": _condition_values(answer),
             "retention": _retention(answer),
             "restored_from": f"{answer.restored.cluster_id:016x}" if answer.HasField("restored") else None,
             "log_bytes": answer.load.log_bytes if answer.HasField("load") else None,
@@ -456,6 +457,20 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
                 if view.group in groups
             ]
         yield row
+
+
+def _condition_values(node: StatusReply) -> list[dict[str, object]]:
+    """Return a node's conditions. Those of an earlier release have only sentences."""
+    if not node.conditions:
+        return [{"name": None, "sentence": sentence, "group": None} for sentence in node.impairments]
+    return [
+        {
+            "name": each.name,
+            "sentence": each.sentence,
+            "group": each.group if each.HasField("group") else None,
+        }
+        for each in node.conditions
+    ]
 
 
 def _direct_links(node: StatusReply, names: Mapping[int, str]) -> dict[str, object]:

@@ -9,7 +9,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `peers`, `coalesced_heartbeats`: connections to other nodes, and incoming frames.
 - `log_writer`, `log_feeder`, `disk_health`: writing the log, reading it, and monitoring the disk.
 - `replica_health`, `readiness`: whether a replica runs and has caught up, and whether the node carries its share.
-- `skipped_checks`: the checks that could not run, for the status and the metrics.
+- `conditions`, `report`, `skipped_checks`: what components report to operators, and the checks that could not run.
 - `group_manager`: opening and closing groups.
 - `calls/`, `rejection_types`: pending commands and reads, and the reasons to reject them.
 - `applying/`, `state_comparison`: running the state machine, and comparing its state with other replicas.

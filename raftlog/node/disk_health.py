@@ -6,6 +6,7 @@ from typing import Protocol
 
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
+from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.context import NodeContext
 from raftlog.node.log_writer import FULL_RETRY
 from raftlog.node.snapshots.schedule import SnapshotSchedule
@@ -124,25 +125,22 @@ class DiskMonitor:
             replica.raft.state.slow for replica in self._replicas.values()
         )
 
-    @property
-    def problems(self) -> dict[str, bool]:
-        """A flag for each disk state, keyed by the state's name in metrics."""
-        return {"disk_full": self._context.wal.full, "disk_slow": self.slow, "disk_hangs": self.hangs}
-
-    @property
-    def warnings(self) -> Iterator[str]:
-        """Warnings for operators about this node's disk and its followers' disks."""
-        wal = self._context.wal
+    def conditions(self) -> Iterator[Condition]:
+        wal, hangs = self._context.wal, self.hangs
         if wal.full:
-            yield (
+            yield Condition(
+                Problem.DISK_FULL,
                 f"{self._full_message}: {wal.allocation_error}. The node accepts no commands and leads only "
-                "if no node with space can; this ends by itself once there is space"
+                "if no node with space can; this ends by itself once there is space",
             )
-        if self.slow or self.hangs:
-            yield (
-                f"{self._slow_message(hangs=self.hangs)}: a write takes longer than an election timeout. "
-                "The node leads only if no other node can; this ends with the first fast write"
-            )
+        delay = (
+            f"{self._slow_message(hangs=hangs)}: a write takes longer than an election timeout. "
+            "The node leads only if no other node can; this ends with the first fast write"
+        )
+        if self.slow:
+            yield Condition(Problem.DISK_SLOW, delay)
+        if hangs:
+            yield Condition(Problem.DISK_HANGS, delay)
         if META_GROUP in self._replicas:
             yield from _full_followers(self._replicas[META_GROUP].raft)
 
@@ -162,10 +160,13 @@ class DiskMonitor:
             self._context.schedule_full_run()
 
 
-def _full_followers(raft: Raft) -> Iterator[str]:
+def _full_followers(raft: Raft) -> Iterator[Condition]:
     for peer in raft.role.peers:
         if peer.full:
-            yield f"the disk of {_name(raft, peer.id)} is full: it stores nothing new until it has space"
+            yield Condition(
+                Notice.FOLLOWER_DISK_FULL,
+                f"the disk of {_name(raft, peer.id)} is full: it stores nothing new until it has space",
+            )
 
 
 def _name(raft: Raft, node: NodeId) -> str:

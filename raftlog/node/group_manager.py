@@ -30,6 +30,7 @@ from raftlog.machine.naming import default_name, why_invalid_name
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import why_keys_move
 from raftlog.machine.state_machine import GROUPS, StateMachine
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import NodeContext, group_folder
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.log_writer import FULL_RETRY
@@ -252,13 +253,13 @@ class GroupManager:
             and self.listed.is_on(group, self._id)
         ]
 
-    @property
-    def problems(self) -> Iterator[str]:
-        """One sentence for each state machine that does not run on this node."""
-        yield from self._rejections
+    def conditions(self) -> Iterator[Condition]:
+        for rejection in self._rejections:
+            yield Condition(Problem.MACHINE_MISSING, rejection)
         for group in self.listed.groups:
             if problem := self._problems.get(group.id):
-                yield f"it does not run the state machine {group.name} (group {group.id}): {problem}"
+                sentence = f"it does not run the state machine {group.name} (group {group.id}): {problem}"
+                yield Condition(Problem.MACHINE_MISSING, sentence, group.id)
 
     async def catch_up(self) -> bool:
         """Wait until `listed` is up to date. Return False if group 0 has no leader to confirm that."""

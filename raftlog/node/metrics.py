@@ -13,6 +13,7 @@ from raftlog.core.status import Status
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind, Result
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.rejection_types import BY_LEADER, REASONS, ErrorReply
 from raftlog.node.skipped_checks import SkippedCheck
 
@@ -191,6 +192,11 @@ class NodeMeasures(msgspec.Struct, frozen=True, kw_only=True):
     unwritten: int
     """The bytes of queued and in-flight log writes."""
     log_bytes: int
-    problems: Mapping[str, bool]
-    """A flag for each condition that can impair a node, by name."""
+    conditions: Sequence[Condition]
     skipped_checks: Sequence[SkippedCheck] = ()
+
+    @property
+    def problems(self) -> Mapping[str, bool]:
+        """Whether the node has each problem, by name."""
+        raised = {condition.name for condition in self.conditions}
+        return {problem.value: problem in raised for problem in Problem}

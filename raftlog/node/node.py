@@ -16,8 +16,8 @@ from random import Random
 from types import TracebackType
 from typing import Self, TypeVar, cast
 
-from raftlog.core.deployment import Code, CodeStatus
-from raftlog.core.entry import Command, Entry
+from raftlog.core.deployment import Code
+from raftlog.core.entry import Command
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.raft import Raft
@@ -40,6 +40,7 @@ from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
 from raftlog.node.codes import Codes
+from raftlog.node.conditions import impairments
 from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.disk_health import DiskMonitor
@@ -59,6 +60,7 @@ from raftlog.node.readiness import Readiness
 from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
+from raftlog.node.report import NodeReport
 from raftlog.node.scheduler import Scheduler
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.node.snapshots.retention import Retention
@@ -342,6 +344,16 @@ class Node:
         )
         self._readiness = Readiness(
             self._replicas, self.machines, is_new=identity.is_new, is_unavailable=self._is_unavailable
+        )
+        self.report = NodeReport(
+            self,
+            self._replicas,
+            self.machines,
+            self.counts,
+            reporters=(self.membership_watch, self.peers, self.disk, self.machines),
+            check_needs_leader=lambda replica: (
+                replica.group in self._unchecked and self._lacks_quorum(replica)
+            ),
         )
 
     # -- lifecycle
@@ -956,11 +968,6 @@ class Node:
             if (reason := shared or replica.health.why_not_counted)
         }
 
-    def code_statuses(self) -> dict[GroupId, CodeStatus]:
-        """Return the code in force and the node's own code, for each replica."""
-        statuses = ((group, replica.deployer.status) for group, replica in self._replicas.items())
-        return {group: status for group, status in statuses if status is not None}
-
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted ids of the groups that this node runs."""
         return tuple(sorted(self._replicas))
@@ -972,69 +979,11 @@ class Node:
     @property
     def impairments(self) -> tuple[str, ...]:
         """The problems that keep this node from writing, applying or reading its log, one sentence each."""
-        holes = tuple(f"the log has a hole: {hole}" for hole in self.wal.live_damage)
-        membership_problems = filter(None, [self.membership_watch.status_message])
-        group_problems = (
-            self._append_machine_name(group, problem)
-            for group in self.groups()
-            for problem in self._problems(group)
-        )
-        return (
-            *membership_problems,
-            *self.peers.copy_warnings,
-            *holes,
-            *self.disk.warnings,
-            *self.wal.results.warnings,
-            *self.machines.problems,
-            *group_problems,
-            *(
-                check.warning
-                if check.group is None
-                else self._append_machine_name(check.group, check.warning)
-                for check in self.skipped_checks.current(self.wal.listed)
-            ),
-        )
-
-    def _problems(self, group: GroupId) -> Iterator[str]:
-        replica = self._replicas[group]
-        if group in self._unchecked and self._lacks_quorum(replica):
-            yield "its changed class cannot be compared on the entries that it missed until there is a leader"
-        yield from filter(
-            None, (replica.apply_queue.problem, replica.snapshot_schedule.problem, *replica.warnings)
-        )
-
-    def _append_machine_name(self, group: GroupId, sentence: str) -> str:
-        """Append the name of the group's state machine to a message, if the node runs several groups."""
-        machine = self.machines.directory.of_group(group) if len(self._replicas) > 1 else None
-        return sentence if machine is None else f"{sentence} (state machine {machine.name})"
+        return impairments(self.report.conditions())
 
     def measures(self) -> NodeMeasures:
-        """Collect the counters and problem flags of this node and its groups, for metrics."""
-        skipped_checks = self.skipped_checks.current(self.wal.listed)
-        problems = self.disk.problems | {
-            "check_skipped": bool(skipped_checks),
-            "log_damaged": bool(self.wal.live_damage),
-            "results_unrecorded": bool(self.wal.results.warnings),
-            "machine_missing": any(self.machines.problems),
-            "copied_directory": bool(self.peers.copy_warnings),
-        }
-        for replica in self._replicas.values():
-            for name, is_present in replica.problems.items():
-                problems[name] = problems.get(name, False) or is_present
-        return NodeMeasures(
-            counts=self.counts,
-            groups=[self._replicas[group].measures() for group in self.groups()],
-            machines=self.machines.all_groups,
-            syncs=self.writer.syncs,
-            unwritten=self.writer.unwritten_bytes,
-            log_bytes=self.wal.size,
-            problems=problems,
-            skipped_checks=skipped_checks,
-        )
-
-    def newest_entries(self, group: GroupId, max_count: int) -> Sequence[Entry]:
-        """Return the group's last applied entries that are still in memory, newest first."""
-        return self._replicas[group].newest_entries(max_count)
+        """Collect the conditions and the figures of this node and its groups."""
+        return self.report.measures()
 
     def replica(self, group: GroupId) -> Replica:
         """Return this node's replica of the group, or raise `NoSuchGroup`."""

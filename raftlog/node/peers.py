@@ -17,6 +17,7 @@ from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.settings import Settings
 from raftlog.core.versions import ANNOUNCES_MEMBERS
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import NodeContext
 from raftlog.node.replica import Replica
 from raftlog.storage.directory.new_addresses import NewAddresses
@@ -142,11 +143,10 @@ class Peers:
             elif replica.raft.leader == peer:
                 replica.on_leader_lost(peer)
 
-    @property
-    def copy_warnings(self) -> tuple[str, ...]:
-        """One warning for each running copy of a member's data directory."""
+    def conditions(self) -> Iterator[Condition]:
         names = {member.id: member.name for member in self._replicas[META_GROUP].raft.contacts}
-        return tuple(self._copies.warnings(names, self._context.clock.monotonic()))
+        for warning in self._copies.warnings(names, self._context.clock.monotonic()):
+            yield Condition(Problem.COPIED_DIRECTORY, warning)
 
     def _deliver(self, peer: NodeId, encoded: bytes) -> Replica | None:
         """Decode and dispatch a frame. Return the replica that now needs a run, if any."""

@@ -18,14 +18,13 @@ A replica withholds its state machine's state from clients in these conditions:
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, Sequence, Sized
 from functools import partial
 from random import Random
 from typing import Final
 
 import msgspec
 
-from raftlog.core.deployment import Stage
 from raftlog.core.digests import Origin
 from raftlog.core.entry import CommandId, Entry
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId
@@ -45,11 +44,9 @@ from raftlog.core.ready import (
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
-from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.outbox import HandlerStatus
-from raftlog.machine.protocols import QuotaUsage
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
@@ -57,19 +54,21 @@ from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
 from raftlog.node.applying.quarantine import Quarantine
 from raftlog.node.applying.queries import Answer, Ask, WaitingQuery, deliver_answer
+from raftlog.node.applying.quota import QuotaWatch
 from raftlog.node.calls.blocked_machine import BlockedMachineHandler
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.read_queue import ReadDone, ReadQueue
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
+from raftlog.node.conditions import Reporter
 from raftlog.node.context import GroupContext
-from raftlog.node.core_logging import difference_text, log_event
+from raftlog.node.core_logging import log_event
 from raftlog.node.deploying.deployer import STANDBY_ORIGIN, Deployer
 from raftlog.node.limits import NodeLimits
 from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
-from raftlog.node.metrics import GroupCounts, GroupMeasures, SnapshotMeasures
+from raftlog.node.metrics import GroupCounts
 from raftlog.node.replica_health import ReplicaHealth
 from raftlog.node.results.replay_check import ReplayCheck
 from raftlog.node.results.state_recorder import StateRecorder
@@ -81,12 +80,9 @@ from raftlog.node.state_comparison import StateDigests
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.util.event_loop import future_of_callback
-from raftlog.util.text import describe_error
-from raftlog.util.units import format_size
 
 MAX_DEFERRED_ENTRIES: Final = 16
 """The max number of committed entries that a follower leaves unapplied in order to apply them as a batch."""
-_QUOTA_WARNING_SHARE = 0.8
 
 
 class Replica:
@@ -118,7 +114,7 @@ class Replica:
         self._node = node
         self._settings = settings
         self._on_event = on_event
-        self._counts = GroupCounts()
+        self.counts = GroupCounts()
         self._leader_changed = asyncio.Event()
         # The state machine, the queue that applies entries to it, and the stream of its events.
         self.apply_queue = ApplyQueue(
@@ -232,16 +228,28 @@ class Replica:
             apply_queue=self.apply_queue,
             quarantine=self.quarantine,
             command_versions=self.command_versions,
-            counts=self._counts,
+            counts=self.counts,
             deployer=self.deployer,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
-        self._timers = TimerSchedule(context, self.raft, self.apply_queue, self.proposals, on_event)
+        self.timer_schedule = TimerSchedule(context, self.raft, self.apply_queue, self.proposals, on_event)
         self._reads = ReadQueue(context.boot, limits.reads, timeout=settings.election_timeout)
         self._deferral = ApplyDeferral(context, group, self.apply_queue, self._reads)
         self._blocked_handler = BlockedMachineHandler(
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
         )
+        self.quota = QuotaWatch(group, self.applier, context.skipped_checks)
+        self.reporters: Sequence[Reporter] = (
+            self.apply_queue,
+            self.deployer,
+            self.replay,
+            self._state_recorder,
+            self.snapshot_schedule,
+            self.proposals.handlers,
+            self.quota,
+            self.timer_schedule,
+        )
+        """The components whose conditions operators see."""
         # The progress that the replica remembers between runs.
         self._replay_to: Index = max(recovered.hard_state.commit, self.raft.state.snapshot.index)
         """The commit index at startup."""
@@ -390,7 +398,7 @@ class Replica:
             transfer,
             self._reads.deadline,
             self.quarantine.deadline,
-            self._timers.deadline,
+            self.timer_schedule.deadline,
         )
         return min(due for due in times if due is not None)
 
@@ -422,7 +430,7 @@ class Replica:
             self._request_read_indexes(now)
         self._perform_ready(now)
         # Applied entries and due timers can produce more commands and effects. `|` makes both calls run.
-        if self._apply(now) | self._timers.propose_due(now):
+        if self._apply(now) | self.timer_schedule.propose_due(now):
             self.proposals.propose(now)
             self._perform_ready(now)
         # Release quarantined results and events if a quorum has confirmed the state meanwhile.
@@ -571,7 +579,7 @@ class Replica:
         # Only note the commit index here. `_apply` applies the entries in time slices.
         if ready.apply is not None:
             self.apply_queue.target_index = ready.apply.last
-            self._counts.count_committed(ready.apply.last, now)
+            self.counts.count_committed(ready.apply.last, now)
         for read in ready.reads:
             match read:
                 case ReadReleased():
@@ -591,9 +599,9 @@ class Replica:
             if isinstance(event, TransferEnded):
                 self.transfer.record_end(event.reason)
             elif isinstance(event, RoleChanged):
-                self._counts.count_role_change(event)
+                self.counts.count_role_change(event)
             elif isinstance(event, StatesDiffer):
-                self._counts.differences.update(event.difference.parts or ("answers",))
+                self.counts.differences.update(event.difference.parts or ("answers",))
             elif isinstance(event, NoStateRight):
                 self.snapshot_schedule.disable_replay()
             log_event(event, self.group, self._on_event)
@@ -714,7 +722,7 @@ class Replica:
         entry = applied.entry
         self.snapshot_schedule.count_entry(entry.size)
         if not self._restoring:
-            self._counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
+            self.counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
         if entry.index >= self.raft.state.applied:
             self._report_origin(now)
             self.raft.applied(entry.index, applied.digest, now)
@@ -845,133 +853,15 @@ class Replica:
     def status(self) -> Status:
         return self.raft.status()
 
-    def measures(self) -> GroupMeasures:
-        applier, progress = self.applier, self.snapshot_schedule.progress
-        snapshots = self.context.wal.snapshots.all(self.group)
-        return GroupMeasures(
-            status=self.status(),
-            counts=self._counts,
-            longest=applier.max_durations.values(self.context.clock.monotonic()),
-            sessions=applier.sessions.count(),
-            timers=len(applier.timers),
-            timers_overdue=self._timers.overdue,
-            handlers=self.handler_statuses(),
-            proposed=self.proposals.unapplied_commands,
-            reads=len(self._reads),
-            queues=self.proposals.queues,
-            snapshots=SnapshotMeasures(
-                taken=progress.taken,
-                failures=progress.failures,
-                bytes=sum(snapshot.size for snapshot in snapshots),
-            ),
-        )
+    @property
+    def waiting_reads(self) -> int:
+        return len(self._reads)
 
     def handler_statuses(self) -> tuple[HandlerStatus, ...]:
         if not (outbox := self.applier.outbox).queues:
             return ()
         now = max(self.applier.log_time, self.context.clock.wall())
         return tuple(outbox.statuses(self.applied, now, self.membership.restored_at))
-
-    def newest_entries(self, max_count: int) -> list[Entry]:
-        """Return the last applied entries that are still in memory, newest first."""
-        newest: list[Entry] = []
-        for index in range(self.applied, max(self.applied - max_count, 0), -1):
-            if (entries := self.raft.state.log.recent(index, index, 0)) is None:
-                break
-            newest += entries
-        return newest
-
-    @property
-    def problems(self) -> Mapping[str, bool]:
-        """A flag for each condition that can impair a replica, keyed by the condition's name in metrics."""
-        raft = self.raft
-        return {
-            "not_applying": self.apply_queue.problem is not None,
-            "snapshots_fail": self.snapshot_schedule.problem is not None,
-            "restore_differs": bool(self.snapshot_schedule.restore_warning),
-            "replay_differs": self.replay.mismatch is not None,
-            "replay_unconfirmed": self.replay.has_fault,
-            "fenced": bool(raft.state.fence.reason),
-            "states_differ": bool(raft.role.differs),
-            "log_incomplete": bool(self.context.wal.impairment(self.group)),
-            "outdated": bool(raft.state.unsupported_reason),
-            "code_not_in_force": self.is_standby,
-            "code_rejected": self.deployer.stage is Stage.FAILED,
-            "migration_failed": self.applier.failed_migration is not None,
-            "sessions_unreleased": bool(self.apply_queue.reports.session_cleanup_warning),
-            "timers_held": self._timers.are_held,
-            "quota_nearly_full": bool(self._quota_warning),
-        }
-
-    @property
-    def quota(self) -> QuotaUsage | None:
-        """The state machine's use of its quota, if it has one."""
-        # `isinstance` with the protocol `HasQuota` is slow.
-        report = getattr(self.applier.machine, "report_quota_usage", None)
-        try:
-            usage = None if report is None else report()
-        except Exception as error:  # noqa: BLE001 - a bug in a user's class must not stop the node
-            self.context.skipped_checks.report(
-                "quota", f"report_quota_usage raised {describe_error(error)}", self.group
-            )
-            return None
-        self.context.skipped_checks.clear("quota", self.group)
-        return usage if isinstance(usage, QuotaUsage) else None
-
-    @property
-    def _quota_warning(self) -> str:
-        if (usage := self.quota) is None or usage.used < _QUOTA_WARNING_SHARE * usage.limit:
-            return ""
-        sizes = f"{format_size(usage.used)} of its quota of {format_size(usage.limit)}"
-        return f"the state uses {sizes}, beyond which writes are rejected: {usage.remedy}"
-
-    @property
-    def warnings(self) -> tuple[str, ...]:
-        """Warnings for operators about the replica's state, one sentence each."""
-        reason = self.raft.state.fence.reason
-        messages = []
-        if reason:
-            advice = "where no peer is healthy any more, see `raftlog docs lost-quorum`"
-            messages.append(f"fenced, it serves no queries until it has a peer's state ({advice}): {reason}")
-        messages += (
-            [f"it takes no further entries: {lacks}"] if (lacks := self.raft.state.unsupported_reason) else []
-        )
-        differences = (
-            f"{difference_text(difference)}; a quorum has yet to say which is right"
-            for difference in self.raft.role.differs
-        )
-        return (*messages, *differences, *self._machine_warnings)
-
-    @property
-    def _machine_warnings(self) -> Iterator[str]:
-        """Warnings about old faults, failed migrations, failed session cleanup, stuck queries and held timers."""
-        if problem := self.deployer.problem:
-            yield problem
-        if self.replay.has_fault:
-            yield self.replay.warning
-        if self.replay.queries_write:
-            yield self._state_recorder.warning
-        if (failed := self.applier.failed_migration) is not None:
-            serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"
-            remedy = f"correct it, and start all nodes with version {failed.version + 1}"
-            if self.applier.deployment is not None and self.applier.deployment.code.id:
-                remedy = "correct it, and deploy again"
-            yield f"{failed}; {serves}: {remedy} ({MIGRATION_MANUAL})"
-        if self.apply_queue.reports.session_cleanup_warning:
-            yield self.apply_queue.reports.session_cleanup_warning
-        if self.snapshot_schedule.restore_warning:
-            yield self.snapshot_schedule.restore_warning
-        if (stuck := self.apply_queue.queries.problem) is not None:
-            yield stuck
-        if self.proposals.handlers.warning:
-            yield self.proposals.handlers.warning
-        if warning := self._quota_warning:
-            yield warning
-        if self._timers.are_held:
-            yield (
-                "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "
-                "timers list`, and let them run with `raftlog timers resume`"
-            )
 
     def closing(self) -> Result:
         """Return the error reply for requests during shutdown, which names the leader."""

@@ -1446,6 +1446,7 @@ class StatusReply(_message.Message):
     SPLITS_FIELD_NUMBER: _builtins.int
     LIST_CHANGES_FIELD_NUMBER: _builtins.int
     RECORD_GROUPS_FIELD_NUMBER: _builtins.int
+    CONDITIONS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1536,6 +1537,10 @@ class StatusReply(_message.Message):
     def record_groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___RecordGroupStatus]:
         """from a node with a Kafka port, if topics are spread"""
 
+    @_builtins.property
+    def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Condition]:
+        """an earlier release sends only the sentences, as `impairments`"""
+
     def __init__(
         self,
         *,
@@ -1573,16 +1578,47 @@ class StatusReply(_message.Message):
         splits: _abc.Iterable[Global___SplitStatus] | None = ...,
         list_changes: _builtins.int = ...,
         record_groups: _abc.Iterable[Global___RecordGroupStatus] | None = ...,
+        conditions: _abc.Iterable[Global___Condition] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "record_groups", b"record_groups", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "conditions", b"conditions", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "record_groups", b"record_groups", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_ready) -> _WhichOneofReturnType__why_not_ready | None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class Condition(_message.Message):
+    """Something that operators should know about a node (`raftlog docs metrics#conditions`)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SENTENCE_FIELD_NUMBER: _builtins.int
+    GROUP_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    sentence: _builtins.str
+    group: _builtins.int
+    """absent: the condition concerns the whole node"""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        sentence: _builtins.str = ...,
+        group: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_group", b"_group", "group", b"group"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_group", b"_group", "group", b"group", "name", b"name", "sentence", b"sentence"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__group: _TypeAlias = _typing.Literal["group"]  # noqa: Y015
+    _WhichOneofArgType__group: _TypeAlias = _typing.Literal["_group", b"_group"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__group) -> _WhichOneofReturnType__group | None: ...
+
+Global___Condition: _TypeAlias = Condition  # noqa: Y015
 
 @_typing.final
 class RecordGroupStatus(_message.Message):

@@ -8,8 +8,8 @@ Start reading at `server`, which wires the other modules together.
 - Shards: `declared_layouts` checks the configured numbers, and `split_dry_run` divides a copy of a state.
 - Ports: `grpc`, `http` (opened by `http_listener`, assembled in `http_app`), `console` and `front_end`. All of them
   share `access`, `certificate_renewal`, `connection_limit` and `internal_errors`.
-- Request handling: `services` for clients, `admin_service` and `status` for operators, `archive_service` and
-  `archive_registry` for archivers.
+- Request handling: `services` for clients, `admin_service`, `status` and `conditions` for operators,
+  `archive_service` and `archive_registry` for archivers.
 - Work on the leader: `leadership`, and the `handlers` of events.
 - `raftlog serve`: `process` adds signal handling, and `logging_setup` writes the log to standard error. `terminal`
   connects prints and breakpoints to a developer.

@@ -1,8 +1,9 @@
 """Limits client connections across all ports of a server, so that the node never runs out of file descriptors."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
+from raftlog.node.conditions import Condition, Notice
 from raftlog.util.process_limits import file_limit
 
 MAX_CONNECTIONS = 4_096
@@ -54,14 +55,11 @@ class ConnectionLimit:
             self._log(f"rejects connections: {self._limit_description}")
         return f"this node {self._limit_description}: ask another node, or close some"
 
-    @property
-    def warning(self) -> str | None:
-        """A warning for operators while the limit is reached; otherwise None."""
-        return (
-            f"it {self._limit_description}, and rejects new connections"
-            if self.count >= self.max_served
-            else None
-        )
+    def conditions(self) -> Iterator[Condition]:
+        if self.count >= self.max_served:
+            yield Condition(
+                Notice.CONNECTION_LIMIT, f"it {self._limit_description}, and rejects new connections"
+            )
 
     @property
     def _limit_description(self) -> str:

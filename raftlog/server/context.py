@@ -6,7 +6,7 @@ The context owns a `FileReloader`, which reloads certificates and the access lis
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from raftlog.admin import Operator
 from raftlog.admin.values import RecordGroupStatus
 from raftlog.core.ids import Boot
 from raftlog.machine.command_catalog import encode_catalog
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server.access import Access
 from raftlog.server.archive_registry import REGISTRY_CHECK
@@ -176,10 +177,10 @@ class FileReloader:
         """
         self._file_sets.append(_FileSet(label, paths, apply))
 
-    @property
-    def problems(self) -> tuple[str, ...]:
-        """One message for each set of files that currently fails to load."""
-        return tuple(file_set.problem for file_set in self._file_sets if file_set.problem)
+    def conditions(self) -> Iterator[Condition]:
+        for file_set in self._file_sets:
+            if file_set.problem:
+                yield Condition(Problem.RELOAD_FAILED, file_set.problem)
 
     async def run(self) -> None:
         """Poll for changes until cancelled. Return at once if no files were added."""

@@ -37,7 +37,6 @@ from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
 from raftlog.server.http.routing import HttpMachines, HttpRefused, Route, json_response
-from raftlog.server.memory_watch import memory_warning
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
@@ -141,7 +140,7 @@ class HttpApp:
     def _newest_entries(self, group: GroupId) -> list[dict[str, object]]:
         if (node := self._server.node) is None or not node.serves(group):
             return []
-        replica, entries = node.replica(group), node.newest_entries(group, ENTRIES_SHOWN)
+        replica, entries = node.replica(group), node.report.newest_entries(group, ENTRIES_SHOWN)
         results = dict(replica.apply_queue.recent_results)
         rows = entry_rows(entries, results, type(machine := replica.applier.machine), ENTRIES_SHOWN)
         # A parent does not learn of its children's erasures.
@@ -182,8 +181,7 @@ class HttpApp:
             internal_errors=context.internal_errors.counts,
             client_connections=context.connections.count,
             max_client_connections=context.connections.max_served,
-            is_memory_low=bool(memory_warning(context)),
-            has_rejected_files=bool(context.files.problems),
+            conditions=status.conditions,
             disk_free=None if space is None else space.free,
             disk_size=None if space is None else space.size,
             certificate_end=None if context.tls is None else context.tls.expires_at,

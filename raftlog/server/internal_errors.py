@@ -3,10 +3,11 @@
 import asyncio
 import os
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from math import inf
 from typing import Literal, get_args
 
+from raftlog.node.conditions import Condition, Notice
 from raftlog.util.text import describe_error
 
 Entrance = Literal["grpc", "admin", "http", "front_end"]
@@ -77,16 +78,15 @@ class InternalErrors:
                 self.report(entrance, error)
             await asyncio.sleep(_RESTART_SECONDS)
 
-    @property
-    def warning(self) -> str | None:
-        """A warning for operators during the hour after an error; otherwise None."""
+    def conditions(self) -> Iterator[Condition]:
+        """Yield a notice during the hour after an error."""
         at, name = self._last
-        if not name or asyncio.get_running_loop().time() - at >= _WARN_SECONDS:
-            return None
-        return (
-            f"its request handlers had internal errors ({sum(self.counts.values())} so far, last {name}): "
-            'search its log for "internal error"'
-        )
+        if name and asyncio.get_running_loop().time() - at < _WARN_SECONDS:
+            yield Condition(
+                Notice.INTERNAL_ERRORS,
+                f"its request handlers had internal errors ({sum(self.counts.values())} so far, last {name}): "
+                'search its log for "internal error"',
+            )
 
 
 def is_disconnect(error: BaseException, transport: asyncio.BaseTransport | None) -> bool:

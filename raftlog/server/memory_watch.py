@@ -1,6 +1,7 @@
 """Warns when a node's memory runs out, and lowers default quotas that the memory could not hold."""
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 
 from raftlog.core.entry import Command
@@ -9,6 +10,7 @@ from raftlog.machine.protocols import HasQuota
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
+from raftlog.node.conditions import Condition, Problem
 from raftlog.server.context import ServerContext
 from raftlog.util.event_loop import future_of_callback
 from raftlog.util.units import format_size
@@ -20,14 +22,14 @@ _QUOTA_SHARE = 0.25
 """The share of the memory for all stores with a default quota. Installing a snapshot needs a second copy."""
 
 
-def memory_warning(context: ServerContext) -> str:
-    """Return a warning if the process approaches the memory limit of its host or container, or else ""."""
-    if (use := context.ports.memory_use()) is None or use.used < _WARNING_SHARE * use.limit:
-        return ""
-    return (
-        f"it uses {format_size(use.used)} of {format_size(use.limit)} of memory, and all replicas grow alike: "
-        "delete data, or give the nodes more memory"
-    )
+def memory_conditions(context: ServerContext) -> Iterator[Condition]:
+    """Yield a problem if the process approaches the memory limit of its host or container."""
+    if (use := context.ports.memory_use()) is not None and use.used >= _WARNING_SHARE * use.limit:
+        yield Condition(
+            Problem.MEMORY_LOW,
+            f"it uses {format_size(use.used)} of {format_size(use.limit)} of memory, and all replicas grow alike: "
+            "delete data, or give the nodes more memory",
+        )
 
 
 async def fit_default_quotas(context: ServerContext, node: Node) -> None:
@@ -40,7 +42,7 @@ async def fit_default_quotas(context: ServerContext, node: Node) -> None:
         usages = {
             group: usage
             for group in node.groups()
-            if (usage := node.replica(group).quota)
+            if (usage := node.replica(group).quota.usage())
             and usage.is_default
             and not node.replica(group).applier.seal
         }

@@ -8,7 +8,9 @@ from raftlog.core.ids import GroupId
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
+from raftlog.node.conditions import impairments
 from raftlog.node.group_manager import Layout
+from raftlog.server.conditions import process_conditions, service_conditions
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.handlers.runner import HandlerRunner
@@ -17,7 +19,6 @@ from raftlog.server.memory_watch import fit_default_quotas
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
-from raftlog.server.status import impairments
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level
@@ -195,9 +196,10 @@ class NodeRunner:
         self._context.dispatcher = service.dispatcher
         self._context.events = EventService(node, gateway=self._context.gateway)
         self._port.open(service, self._context.events)
-        for impairment in impairments(self._context, node, self._port.advertised):
-            self._context.log(impairment)
         context = self._context
+        services = service_conditions(context, node, self._port.advertised)
+        for impairment in impairments([*process_conditions(context), *node.report.conditions(), *services]):
+            context.log(impairment)
         self._handlers = HandlerRunner(service.dispatcher, context.ports.handler_loop, context.log)
         self._handlers.start()
         context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import UTC, datetime
 
 import msgspec
 
@@ -11,7 +10,7 @@ from raftlog.admin.codec import snapshot_message, versions_message
 from raftlog.admin.values import ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress, TakenSnapshot
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.group_list import NO_GROUPS, GroupList
-from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, NodeId
+from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
 from raftlog.core.split import replacing_split
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
@@ -19,20 +18,18 @@ from raftlog.machine.directory import ServedMachine
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
+from raftlog.node.conditions import Condition, Notice, impairments
 from raftlog.node.metrics import BUCKET_BOUNDS, NodeMeasures
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.snapshots.retention import Retention
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.build_info import runtime_versions
+from raftlog.server.conditions import process_conditions, service_conditions
 from raftlog.server.context import ServerContext
-from raftlog.server.declared_layouts import layout_differences
-from raftlog.server.memory_watch import memory_warning
 from raftlog.storage.directory.restored import Restored
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.handshake import NO_CLUSTER
 from raftlog.transport.struct_codec import StructCodec
-
-_LATE_RENEWAL_SECONDS = 7 * 86_400
 
 
 class DirectLinks(msgspec.Struct, frozen=True):
@@ -70,6 +67,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     groups: tuple[Status, ...]
     impairments: tuple[str, ...]
     """Problems that keep the node from working fully, one sentence each."""
+    conditions: tuple[Condition, ...] = ()
+    """The conditions of the server, the node and its replicas, from which `impairments` is derived."""
     serving: bool
     """Whether the node has replayed what was committed when it started, knows a leader, and has checked its class."""
     why_not_ready: str = ""
@@ -135,10 +134,17 @@ def node_status(
     """
     options, directory, space = context.options, context.directory, context.space.recent()
     start = None if directory.waiting else context.start.progress(node)
-    starting = (f"it is starting, and {start}",) if start is not None and context.start.is_long else ()
     groups = () if node is None else tuple(map(node.status, node.groups()))
     members = {member for group in groups for member in group.membership.ids}
     measures = None if node is None else node.measures()
+    conditions: list[Condition] = []
+    if start is not None and context.start.is_long:
+        conditions.append(Condition(Notice.STARTING, f"it is starting, and {start}"))
+    conditions += process_conditions(context)
+    if node is not None and measures is not None:
+        conditions += *measures.conditions, *service_conditions(context, node, advertised)
+    elif not_joined:
+        conditions.append(Condition(Notice.JOINING, not_joined))
     return NodeStatus(
         node_id=directory.node,
         boot=context.boot,
@@ -154,11 +160,12 @@ def node_status(
         machine=options.machine.name,
         machines=() if node is None else node.machines.all_groups,
         groups=groups,
-        impairments=(*starting, *impairments(context, node, advertised, not_joined)),
+        impairments=impairments(conditions),
+        conditions=tuple(conditions),
         serving=node is not None and node.serving,
         why_not_ready=_why_not_ready(node, start),
         uncounted={} if node is None else node.uncounted_replicas(),
-        codes={} if node is None else node.code_statuses(),
+        codes={} if node is None else node.report.code_statuses(),
         start=start,
         retention=options.retention,
         restored=directory.restored if directory.waiting else None,
@@ -206,54 +213,6 @@ def _same_releases(first: type[StateMachine], node: Node | None) -> tuple[str, .
         else filter(None, (node.machines.class_of(group.id) for group in node.machines.listed.groups))
     )
     return tuple(dict.fromkeys(name for machine in (first, *further) for name in machine.same_releases))
-
-
-def impairments(
-    context: ServerContext, node: Node | None, advertised: str, not_joined: str = ""
-) -> Iterator[str]:
-    """Yield one sentence for each problem that keeps the node from working fully."""
-    if armed := context.options.failpoints.rules:
-        yield f"failpoints are armed, so it fails on purpose: {'; '.join(map(str, armed))}"
-    yield from context.files.problems
-    yield from filter(
-        None, (context.connections.warning, context.internal_errors.warning, memory_warning(context))
-    )
-    if (
-        context.tls is not None
-        and context.tls.expires_at - context.clock.wall() / 1e6 < _LATE_RENEWAL_SECONDS
-    ):
-        end = datetime.fromtimestamp(context.tls.expires_at, UTC)
-        yield (
-            f"its certificate is valid until {end:%Y-%m-%d %H:%M} UTC only: replace its file with a renewed one, "
-            "and renew any authority that expires then"
-        )
-    if node is None:
-        if not_joined:
-            yield not_joined
-        return
-    yield from node.impairments
-    yield from layout_differences(
-        node.machines.listed,
-        node.machines.first_machine.name,
-        context.options.shards,
-        context.options.replicas,
-    )
-    if context.events is not None and (warning := context.events.warning):
-        yield warning
-    yield from filter(None, context.front_end_warnings.values())
-    for group in node.groups():
-        if reason := node.wal.impairment(group):
-            yield (
-                f"group {group} neither votes nor leads until other nodes have restored what it lost: "
-                f"{reason}"
-            )
-    member = node.status(META_GROUP).membership.member(context.directory.node)
-    if member is not None and node.new_addresses.address_of(member) != advertised:
-        yield (
-            f"the cluster looks for this node ({member.name}) at {member.client_address}, and it advertises "
-            f"{advertised}: start it there, tell the cluster with `raftlog member update`, or, where every "
-            "member has moved, each of them with `raftlog readdress`; or is this another node's data directory?"
-        )
 
 
 def taken_snapshot(manifest: Manifest) -> TakenSnapshot:

@@ -33,6 +33,7 @@ from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
 from raftlog.machine.handler import Handler, handlers_of
 from raftlog.machine.outbox import HandlerStatus
+from raftlog.node.conditions import Problem, impairments
 from raftlog.server.handlers.runner import MAX_BACKOFF_SECONDS
 from raftlog.storage.events.format import parse_group
 from raftlog.testing.network import NetworkConditions
@@ -144,10 +145,12 @@ def _repair(world: World, random: Random) -> list[Host]:
     if world.plan.placement is not None:  # a placed group may yet adopt the release of its own nodes
         _upgrade(healed, max(host.release for host in healed))
     for host in healed:
-        if host.node is not None and host.node.impairments:
+        conditions = () if host.node is None else host.node.report.conditions()
+        # Lost entries must come back without a restart.
+        if causes := impairments(each for each in conditions if each.name is not Problem.LOG_INCOMPLETE):
             # After a failed read a node applies nothing until it is restarted, as its event log tells operators.
             world.trace.count("event/impaired")
-            world.trace.note(host.name, "note", f"is started anew: {host.node.impairments[0]}")
+            world.trace.note(host.name, "note", f"is started anew: {causes[0]}")
             host.kill()
         host.start()
     return healed

@@ -5,4 +5,5 @@
 - `machine_thread`: the thread on which commands and queries run.
 - `event_stream`: stores emitted events for subscribers.
 - `quarantine`: withholds results that may differ from those of other replicas.
+- `quota`: warns before the state reaches its quota.
 """

@@ -6,7 +6,7 @@ discards the state and later rebuilds it from the log. `CommandReports` logs slo
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -20,7 +20,14 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import GroupId, Index, Micros, Term
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.faults import FaultReport, LocalFailure, OtherCode, ReplayDiffers, SlowCommand
+from raftlog.machine.applying.faults import (
+    MIGRATION_MANUAL,
+    FaultReport,
+    LocalFailure,
+    OtherCode,
+    ReplayDiffers,
+    SlowCommand,
+)
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
@@ -30,6 +37,7 @@ from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import Runner
 from raftlog.node.applying.queries import Queries
+from raftlog.node.conditions import Condition, Problem
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
@@ -289,6 +297,20 @@ class ApplyQueue:
         if self._stop is not None:
             return f"{self._stop}; it is tried again, and if no node gets past it, see `raftlog skip --help`"
         return self.restore_delay_reason or None
+
+    def conditions(self) -> Iterator[Condition]:
+        if (problem := self.problem) is not None:
+            yield Condition(Problem.NOT_APPLYING, problem)
+        if (failed := self.applier.failed_migration) is not None:
+            serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"
+            remedy = f"correct it, and start all nodes with version {failed.version + 1}"
+            if self.applier.deployment is not None and self.applier.deployment.code.id:
+                remedy = "correct it, and deploy again"
+            yield Condition(Problem.MIGRATION_FAILED, f"{failed}; {serves}: {remedy} ({MIGRATION_MANUAL})")
+        if warning := self.reports.session_cleanup_warning:
+            yield Condition(Problem.SESSIONS_UNRELEASED, warning)
+        if stuck := self.queries.problem:
+            yield Condition(Problem.QUERIES_ABANDONED, stuck)
 
     @property
     def can_serve(self) -> bool:

@@ -1,6 +1,6 @@
 """`HandlerGate`: what a leader does so that no event misses its handler, and no backlog grows without bound."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from raftlog.core.entry import HANDLER, Command
@@ -14,6 +14,7 @@ from raftlog.machine.result import Result
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.calls.error_replies import ErrorReplies
+from raftlog.node.conditions import Condition, Notice
 
 _RETRY_AFTER: Final[Micros] = 100_000
 
@@ -68,12 +69,12 @@ class HandlerGate:
             if command.machine == MACHINE and command.caller != HANDLER
         }
 
-    @property
-    def warning(self) -> str:
-        """Why the class's handlers get no events; empty if they do."""
-        if not self.declarations or not self._raft.leads or self._is_supported:
-            return ""
-        return f"its handlers get no events until the cluster is at feature level {HAS_HANDLERS}: upgrade every node"
+    def conditions(self) -> Iterator[Condition]:
+        if self.declarations and self._raft.leads and not self._is_supported:
+            yield Condition(
+                Notice.HANDLERS_WAIT,
+                f"its handlers get no events until the cluster is at feature level {HAS_HANDLERS}: upgrade every node",
+            )
 
     @property
     def _is_supported(self) -> bool:

@@ -3,7 +3,7 @@
 Both go through the log, so that every replica changes its state at the same index.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from raftlog.core.entry import Command
@@ -19,6 +19,7 @@ from raftlog.machine.timer_table import TICK, Timer, command_to_fire
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.proposals import ProposalQueue
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.transport.peer.connection_log import OnEvent
 
@@ -68,6 +69,14 @@ class TimerSchedule:
     def are_held(self) -> bool:
         """Whether timers are suspended after a restore from a backup, until an operator resumes them."""
         return self._applier.timers.are_held(self._raft.state.membership.restored_at)
+
+    def conditions(self) -> Iterator[Condition]:
+        if self.are_held:
+            yield Condition(
+                Problem.TIMERS_HELD,
+                "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "
+                "timers list`, and let them run with `raftlog timers resume`",
+            )
 
     @property
     def overdue(self) -> Micros:

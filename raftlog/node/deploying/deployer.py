@@ -1,6 +1,7 @@
 """`Deployer`: one replica's part in deployments. Decides when the replica stands by, and talks to the leader."""
 
 import asyncio
+from collections.abc import Iterator
 from typing import Final
 
 from raftlog.core.deployment import (
@@ -24,6 +25,7 @@ from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.stored_names import stored_names
 from raftlog.node.codes import Codes
+from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.deploying.marks import Marks
 from raftlog.node.deploying.parts import ReplicaParts
 from raftlog.node.deploying.standby import Standby
@@ -311,6 +313,16 @@ class Deployer:
         if self.deployment is None and self.switching is not None and self.switching.waits_for:
             return f"new code would still replay old commands; the protection waits for {self.switching.waits_for}"
         return ""
+
+    def conditions(self) -> Iterator[Condition]:
+        if self.stage is Stage.FAILED:
+            yield Condition(Problem.CODE_REJECTED, self.problem or "its code cannot take over the state")
+        elif problem := self.problem:
+            yield Condition(Notice.DEPLOYMENT_WAITS, problem)
+        if self.standby is not None:
+            yield Condition(
+                Problem.CODE_NOT_IN_FORCE, "its code is not in force, so it only votes and stores entries"
+            )
 
     @property
     def status(self) -> CodeStatus | None:

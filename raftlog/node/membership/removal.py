@@ -1,10 +1,11 @@
 """`MembershipWatch`: detects when this node has joined its cluster, and stops the node after it was removed."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from raftlog.core.ids import ClusterId, Micros, NodeId
 from raftlog.core.settings import Settings
+from raftlog.node.conditions import Condition, Notice
 
 if TYPE_CHECKING:
     from raftlog.core.raft import Raft
@@ -79,3 +80,7 @@ class MembershipWatch:
             f"{self._who} was removed from {cluster} and serves nobody: stop it; to use this host again, empty the "
             "data directory and start it with --join"
         )
+
+    def conditions(self) -> Iterator[Condition]:
+        if message := self.status_message:
+            yield Condition(Notice.JOINING if self.joining else Notice.REMOVED, message)

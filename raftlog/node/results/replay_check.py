@@ -4,7 +4,7 @@ A new release, Python, library, environment variable or data file can change wha
 once. Comparing replicas cannot notice that, so each replica also compares itself with its own past.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -18,6 +18,7 @@ from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
@@ -143,6 +144,12 @@ class ReplayCheck:
             "its log and the feature level. If the command used to work, go back to that release; if not, run "
             f"`raftlog accept` ({_MANUAL})"
         )
+
+    def conditions(self) -> Iterator[Condition]:
+        if self.mismatch is not None:
+            yield Condition(Problem.REPLAY_DIFFERS, self._queue.problem or self.mismatch.text)
+        if self.has_fault:
+            yield Condition(Problem.REPLAY_UNCONFIRMED, self.warning)
 
     @property
     def records_states(self) -> bool:

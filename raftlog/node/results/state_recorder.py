@@ -4,7 +4,7 @@ A command such as `self.total += cents * RATE` may return nothing. Its results t
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -19,6 +19,7 @@ from raftlog.machine.applying.state_parts import (
 )
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.digest_budget import BYTES_PER_MICROSECOND, digest_cost
 from raftlog.node.fork import ForkFailed
@@ -109,6 +110,10 @@ class StateRecorder:
             f"a query of {self._applier.class_versions.name} has changed the state, which only commands may do: "
             "replicas differ, and a restart checks only the results. Fix the query"
         )
+
+    def conditions(self) -> Iterator[Condition]:
+        if self._check.queries_write:
+            yield Condition(Problem.QUERY_CHANGED_STATE, self.warning)
 
     @property
     def _can_record(self) -> bool:

@@ -25,6 +25,7 @@ from raftlog.machine.protocols import CheckpointAt, KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.replay import MachineSpec, spec_of
 from raftlog.node.snapshots.builders import (
@@ -370,6 +371,12 @@ class SnapshotSchedule:
         ):
             return now >= self._cooldown_until or self._context.wal.size > self._retention.most_bytes
         return now >= self._next_check and self._pins_segments(now)
+
+    def conditions(self) -> Iterator[Condition]:
+        if self.problem is not None:
+            yield Condition(Problem.SNAPSHOTS_FAIL, self.problem)
+        if self.restore_warning:
+            yield Condition(Problem.RESTORE_DIFFERS, self.restore_warning)
 
     @property
     def _size_factor(self) -> int:

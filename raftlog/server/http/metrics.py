@@ -28,6 +28,7 @@ from raftlog.core.membership import Membership
 from raftlog.core.split import Split
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind
+from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.server.access import AccessRole
@@ -65,9 +66,7 @@ class ServerMetrics:
     """The number of unexpected exceptions in request handlers, by entrance."""
     client_connections: int = 0
     max_client_connections: int = 0
-    is_memory_low: bool = False
-    has_rejected_files: bool = False
-    """Whether the node does not use its changed certificates or access list."""
+    conditions: Sequence[Condition] = ()
     disk_free: int | None = None
     """Free bytes on the data directory's file system."""
     disk_size: int | None = None
@@ -338,15 +337,17 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
             for check in (() if server.node is None else server.node.skipped_checks)
         },
     )
-    yield _gauge(
-        "problem",
-        "1 while the node has this problem; `raftlog status` says more.",
-        ("problem",),
-        {(name,): holds for name, holds in server.node.problems.items()}
-        | {("memory_low",): server.is_memory_low, ("reload_failed",): server.has_rejected_files}
-        if server.node
-        else {},
-    )
+    yield from _condition_metrics(server)
+
+
+def _condition_metrics(server: ServerMetrics) -> Iterator[Metric]:
+    raised = {condition.name for condition in server.conditions}
+    for label, names in ("problem", list(Problem)), ("notice", list(Notice)):
+        # Until the node runs, most conditions have not been checked, so no flag says 0.
+        flags = {(name.value,): name in raised for name in names if server.node or name in raised}
+        yield _gauge(
+            label, f"1 while the node has this {label}; `raftlog status` says more.", (label,), flags
+        )
 
 
 def _spare_voters(redundancy: Redundancy) -> int:

@@ -6,7 +6,7 @@ and `_ShardSubscriber` those of many shards. Both read through an `_EventSource`
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping, Sequence, Set
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence, Set
 from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any
@@ -22,6 +22,7 @@ from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
+from raftlog.node.conditions import Condition, Notice
 from raftlog.server.access import Permit
 from raftlog.server.services.dispatcher import Forwarder
 from raftlog.server.services.routing import end_of_parent, is_placed, name_of
@@ -96,15 +97,14 @@ class EventService:
         self._replicas = _Replicas(node)
         self._passes = asyncio.Semaphore(_PASSES_PER_STEP)
 
-    @property
-    def warning(self) -> str | None:
-        """A warning for operators while the limit is reached, and for a minute after a rejection; otherwise None."""
-        if self.subscribers < self.max_subscribers and self._now() >= self._warn_until:
-            return None
-        return (
-            f"it serves {self.subscribers} of at most {self.max_subscribers} subscribers, and has rejected "
-            f"{self.rejections} attempts to subscribe: close subscriptions, or spread them over more nodes"
-        )
+    def conditions(self) -> Iterator[Condition]:
+        """Yield a notice while the limit is reached, and for a minute after a rejection."""
+        if self.subscribers >= self.max_subscribers or self._now() < self._warn_until:
+            yield Condition(
+                Notice.SUBSCRIBER_LIMIT,
+                f"it serves {self.subscribers} of at most {self.max_subscribers} subscribers, and has rejected "
+                f"{self.rejections} attempts to subscribe: close subscriptions, or spread them over more nodes",
+            )
 
     async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
         """Serve one subscriber until it disconnects or is redirected, then close the link.

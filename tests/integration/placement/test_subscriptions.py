@@ -135,7 +135,7 @@ def test_a_subscriber_that_all_nodes_reject_gets_an_error_and_can_continue(servi
             for service in services:
                 service.max_subscribers = 1
             assert (await anext(events)).key == "k"
-            assert any("rejected" in (service.warning or "") for service in services)
+            assert any("rejected" in each.sentence for service in services for each in service.conditions())
 
     run_cluster(scenario)
 

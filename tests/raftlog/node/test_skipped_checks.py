@@ -28,7 +28,11 @@ def raised_series(node):
     """The labels of the series that indicate a problem or a skipped check."""
     return [
         sample.labels
-        for family in families(ServerMetrics(labels={}, serving=True, node=node.measures()))
+        for family in families(
+            ServerMetrics(
+                labels={}, serving=True, node=node.measures(), conditions=list(node.report.conditions())
+            )
+        )
         for sample in family.samples
         if family.name in ("raftlog_problem", "raftlog_check_skipped") and sample.value
     ]

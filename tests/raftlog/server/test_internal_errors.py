@@ -33,9 +33,9 @@ async def test_background_work_is_restarted_and_a_repeated_error_is_logged_once_
     assert [(text, fields["error"]) for text, fields in lines] == [
         ("internal error", "KeyError: 'cause'")
     ] * 2
-    assert "20 so far" in errors.warning
+    assert "20 so far" in next(errors.conditions()).sentence
     await asyncio.sleep(3_598)
-    assert errors.warning is None
+    assert not list(errors.conditions())
 
 
 async def test_a_node_stops_in_tests_and_whenever_memory_has_run_out(monkeypatch):

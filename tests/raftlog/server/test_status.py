@@ -12,6 +12,7 @@ from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.outbox import HandlerStatus
+from raftlog.node.conditions import Condition, Problem
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.status import DirectLinks, NodeStatus, status_reply
@@ -139,6 +140,7 @@ NODE = NodeStatus(
     ),
     groups=(GROUP,),
     impairments=("its disk is full",),
+    conditions=(Condition(Problem.FENCED, "fenced", GROUP.group),),
     serving=True,
     forming=5,
     sought_by=6,
@@ -200,6 +202,7 @@ def test_every_field_of_a_status_is_written() -> None:
         *reply.machines,
         *reply.archives,
         *reply.handlers,
+        *reply.conditions,
         reply.start,
         reply.direct,
         reply.retention,

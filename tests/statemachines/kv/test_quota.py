@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from raftlog import Context
-from raftlog.server.memory_watch import memory_warning
+from raftlog.server.memory_watch import memory_conditions
 from raftlog.testing.server import SimPorts
 from raftlog.util.process_limits import MemoryUse
 from statemachines.kv import DEFAULT_QUOTA, Delete, DeletePrefix, KeyValue, Put, QuotaExceeded
@@ -92,7 +92,7 @@ def test_the_smallest_node_lowers_the_default_and_warns(monkeypatch):
             await wait_for_equal_states(world)
             for host in world.hosts:
                 assert any("of its quota" in text for text in host.node.impairments)
-                assert bool(memory_warning(host.server.context)) == (host.name == "h2")
+                assert any(memory_conditions(host.server.context)) == (host.name == "h2")
             await client.call(KeyValue.set_store_quota, 1 << 20)
             await write_forever(client)
 

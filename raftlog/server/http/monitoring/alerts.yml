@@ -49,7 +49,7 @@ groups:
         expr: >-
           min by (job) (raftlog_missing_replicas) > 0
           unless on (job) ALERTS{alertname="RaftlogNodeDown"}
-          unless on (job) raftlog_problem{problem!~"reload_failed|quota_nearly_full|memory_low|check_skipped|code_not_in_force"} == 1
+          unless on (job) raftlog_problem{problem=~"disk_full|disk_slow|disk_hangs|log_damaged|log_incomplete|machine_missing|copied_directory|not_applying|replay_differs|fenced|states_differ|outdated|code_rejected"} == 1
           unless on (job) raftlog_quorum_connected == 0
           unless on (job) raftlog_follower_lag_entries > 1000
           unless on (job) raftlog_placement_short_groups > 0

@@ -373,5 +373,6 @@ async def test_a_snapshot_that_changes_the_state_shows_as_a_problem(
     await asyncio.sleep(1)
     replica = host.node.replica(META_GROUP)
     assert snapshot_ids(host)
-    assert replica.problems["restore_differs"]
-    assert "a restore changes the state" in " ".join(replica.warnings)
+    [condition] = replica.snapshot_schedule.conditions()
+    assert condition.name == "restore_differs"
+    assert "a restore changes the state" in condition.sentence

@@ -11,7 +11,10 @@ from tests.support.cluster import additions, cluster_test, node_of, read, submit
 
 def sample_values(node, **more):
     """Every sample of a node, by its name and its labels' values."""
-    now = ServerMetrics(labels={}, serving=node.serving, node=node.measures(), **more)
+    measures = node.measures()
+    now = ServerMetrics(
+        labels={}, serving=node.serving, node=measures, conditions=measures.conditions, **more
+    )
     samples = [sample for each in families(now) for sample in each.samples]
     return {
         (sample.name.removeprefix("raftlog_"), *sample.labels.values()): sample.value for sample in samples

@@ -1,0 +1,44 @@
+"""`QuotaWatch`: asks a state machine how much of its quota it uses, and warns before writes are rejected."""
+
+from collections.abc import Iterator
+
+from raftlog.core.ids import GroupId
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.protocols import QuotaUsage
+from raftlog.node.conditions import Condition, Problem
+from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.util.text import describe_error
+from raftlog.util.units import format_size
+
+_WARNING_SHARE = 0.8
+
+
+class QuotaWatch:
+    """Watches the quota of one replica's state machine."""
+
+    def __init__(self, group: GroupId, applier: Applier, skipped_checks: SkippedChecks) -> None:
+        self._group = group
+        self._applier = applier
+        self._skipped_checks = skipped_checks
+
+    def usage(self) -> QuotaUsage | None:
+        """Return the state machine's use of its quota, if it has one."""
+        # `isinstance` with the protocol `HasQuota` is slow.
+        report = getattr(self._applier.machine, "report_quota_usage", None)
+        try:
+            usage = None if report is None else report()
+        except Exception as error:  # noqa: BLE001 - a bug in a user's class must not stop the node
+            self._skipped_checks.report(
+                "quota", f"report_quota_usage raised {describe_error(error)}", self._group
+            )
+            return None
+        self._skipped_checks.clear("quota", self._group)
+        return usage if isinstance(usage, QuotaUsage) else None
+
+    def conditions(self) -> Iterator[Condition]:
+        if (usage := self.usage()) is not None and usage.used >= _WARNING_SHARE * usage.limit:
+            sizes = f"{format_size(usage.used)} of its quota of {format_size(usage.limit)}"
+            yield Condition(
+                Problem.QUOTA_NEARLY_FULL,
+                f"the state uses {sizes}, beyond which writes are rejected: {usage.remedy}",
+            )

@@ -1,0 +1,56 @@
+"""Collects the conditions of a server's own components. `raftlog.node.report` collects those of its node."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+from raftlog.core.ids import META_GROUP
+from raftlog.node import Node
+from raftlog.node.conditions import Condition, Notice
+from raftlog.server.context import ServerContext
+from raftlog.server.declared_layouts import layout_differences
+from raftlog.server.memory_watch import memory_conditions
+
+_LATE_RENEWAL_SECONDS = 7 * 86_400
+
+
+def process_conditions(context: ServerContext) -> Iterator[Condition]:
+    """Yield the conditions that a server can have even before its node runs."""
+    if armed := context.options.failpoints.rules:
+        yield Condition(
+            Notice.FAILPOINTS_ARMED,
+            f"failpoints are armed, so it fails on purpose: {'; '.join(map(str, armed))}",
+        )
+    yield from context.files.conditions()
+    yield from context.connections.conditions()
+    yield from context.internal_errors.conditions()
+    yield from memory_conditions(context)
+    if (
+        tls := context.tls
+    ) is not None and tls.expires_at - context.clock.wall() / 1e6 < _LATE_RENEWAL_SECONDS:
+        end = datetime.fromtimestamp(tls.expires_at, UTC)
+        yield Condition(
+            Notice.CERTIFICATE_EXPIRING,
+            f"its certificate is valid until {end:%Y-%m-%d %H:%M} UTC only: replace its file with a renewed one, "
+            "and renew any authority that expires then",
+        )
+
+
+def service_conditions(context: ServerContext, node: Node, advertised: str) -> Iterator[Condition]:
+    """Yield the conditions of a running node's services, and the settings that differ from the cluster's."""
+    options, machines = context.options, node.machines
+    for difference in layout_differences(
+        machines.listed, machines.first_machine.name, options.shards, options.replicas
+    ):
+        yield Condition(Notice.LAYOUT_DIFFERS, difference)
+    if context.events is not None:
+        yield from context.events.conditions()
+    for warning in filter(None, context.front_end_warnings.values()):
+        yield Condition(Notice.FRONT_END, warning)
+    member = node.status(META_GROUP).membership.member(context.directory.node)
+    if member is not None and node.new_addresses.address_of(member) != advertised:
+        yield Condition(
+            Notice.ADDRESS_DIFFERS,
+            f"the cluster looks for this node ({member.name}) at {member.client_address}, and it advertises "
+            f"{advertised}: start it there, tell the cluster with `raftlog member update`, or, where every "
+            "member has moved, each of them with `raftlog readdress`; or is this another node's data directory?",
+        )
