@@ -17,7 +17,6 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.leadership.log_clock import LogClock
 from raftlog.core.roles.leader import Leader
-from raftlog.core.split import replacing_split
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sessions import Sessions
@@ -108,7 +107,7 @@ async def reach_times(node: Node | None, targets: Targets) -> NodeTimes:
     groups = [
         group
         for group in (META_GROUP, *(each.id for each in listed.groups))
-        if replacing_split(listed.splits, group) is None
+        if not listed.topology.is_parent(group)
     ]
 
     async def attempt(group: GroupId) -> GroupTime | None:

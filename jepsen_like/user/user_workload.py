@@ -23,11 +23,10 @@ from jepsen_like.user.user_code import UserCode
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.replay import encoded_state
-from raftlog.core.group_list import shard_name
 from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.core.topology import shard_name
 from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
-from raftlog.machine.split_routing import serving_groups
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import Unsealed
 
@@ -121,7 +120,7 @@ class UserWorkload:
     def groups(self, world: "World") -> list[SimGroup]:
         """Return the shards by id, or else group 0. The parents of started children are left out."""
         if splits := world.listed.splits:
-            return [world.groups[id] for id in serving_groups(splits, *splits[-1].parents)]
+            return [world.groups[id] for id in world.listed.topology.heirs(*splits[-1].parents)]
         return world.live_groups[1:] if self.code.shards else [world.first]
 
     def begin(self, world: "World") -> None:

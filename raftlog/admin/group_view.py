@@ -1,16 +1,16 @@
 """`GroupView`: the cluster-wide status of one Raft group, assembled from the status replies of the nodes."""
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.codec import ListedMachine, read_member
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, GroupId, Index
 from raftlog.core.membership import Member
-from raftlog.machine.directory import MachineDirectory, ServedMachine
+from raftlog.core.topology import Group, Topology, machine_name_in
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.naming import default_name
 
 _MAX_NAMED_SHARDS = 5
@@ -36,6 +36,13 @@ class GroupView:
     """The nodes that run group 0 but not this group, although they should."""
     listed: ListedMachine = field(default_factory=ListedMachine)
     """The group's shard number and placement, if it has any."""
+    topology: Topology = field(repr=False, compare=False)
+    """The topology of all the cluster's groups."""
+
+    @property
+    def place(self) -> Group:
+        """The group's role in its state machine."""
+        return self.topology[self.group]
 
     @property
     def leader(self) -> ReplicaStatus | None:
@@ -115,6 +122,7 @@ def group_views(answers: Iterable[object]) -> list[GroupView]:
     listed = most_advanced.machines or [
         ListedMachine(group=META_GROUP, name=default_name(first), machine=first)
     ]
+    topology = Topology.of_status(listed)
     running = [(node, {status.group: status for status in node.groups}) for node in nodes]
     return [
         GroupView(
@@ -130,6 +138,7 @@ def group_views(answers: Iterable[object]) -> list[GroupView]:
                 node for node, statuses in running if entry.group not in statuses and _should_run(node, entry)
             ],
             listed=entry,
+            topology=topology,
         )
         for entry in listed
     ]
@@ -139,17 +148,18 @@ def _should_run(node: StatusReply, entry: ListedMachine) -> bool:
     return not entry.replicas or (node.node_id in entry.nodes and node.node_id in entry.wanted)
 
 
-def select_groups(views: Sequence[GroupView], name: str | None) -> list[GroupView]:
-    """Return the views of the named state machine or shard, or all views if `name` is None. Raises NoSuchMachine.
-
-    A state machine's name selects the groups that have its keys, which during a split are of two layouts.
-    """
+def select_groups(
+    views: Sequence[GroupView],
+    name: str | None,
+    select: Callable[[Topology, str], list[Group]] = Topology.logs,
+) -> list[GroupView]:
+    """Return the views of the groups that a name selects, or all views if `name` is None. Raises NoSuchMachine."""
     if name is None:
         return list(views)
-    served = (ServedMachine(group=view.group, name=view.name, classes=(view.machine,)) for view in views)
-    groups = {machine.group for machine in MachineDirectory(tuple(served)).groups_in_all_layouts(name)}
-    named = [view for view in views if view.group in groups]
-    return [view for view in named if not view.listed.retired] or named
+    topology = views[0].topology if views else Topology()
+    if not (groups := {group.id for group in select(topology, name)}):
+        raise NoSuchMachine(topology.why_unknown(name))
+    return [view for view in views if view.group in groups]
 
 
 def machines_suffix(names: Sequence[str], total: int) -> str:
@@ -170,11 +180,11 @@ def machines_suffix(names: Sequence[str], total: int) -> str:
 
 def _with_counted_shards(names: Sequence[str]) -> list[str]:
     """Replace many shards of one state machine by their number."""
-    counts = Counter(map(without_shard, names))
+    counts = Counter(map(machine_name_in, names))
     labels = (
         name
-        if (count := counts[without_shard(name)]) <= _MAX_NAMED_SHARDS
-        else f"{without_shard(name)}, in {count} shards"
+        if (count := counts[machine_name_in(name)]) <= _MAX_NAMED_SHARDS
+        else f"{machine_name_in(name)}, in {count} shards"
         for name in names
     )
     return list(dict.fromkeys(labels))

@@ -37,7 +37,7 @@ from raftlog.archive.reading.past import Past
 from raftlog.archive.reading.restore import write_cut
 from raftlog.archive.reading.sharded_past import ShardedPast
 from raftlog.core.entry import CommandId
-from raftlog.core.split import public_name, replacing_split
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.applying.sources import code_of
 from raftlog.machine.event import Position
@@ -273,7 +273,7 @@ class Archive:
         )
         names = [command.machine for command in commands]
         if names and not name:
-            name = names[0] if len(set(names)) == 1 else public_name(names[0])
+            name = names[0] if len(set(names)) == 1 else machine_name_in(names[0])
         shards = self._choose(end, machine, name, start)
         if len(shards) > 1 or not commands:
             shards = with_ancestors(shards)
@@ -297,7 +297,7 @@ class Archive:
         end: Moment,
         commands: Sequence[CommandRef],
     ) -> Differences:
-        first, last = self._range(history, start, end, clamp=history.is_split, to_seal=True)
+        first, last = self._range(history, start, end, clamp=history.place.is_split, to_seal=True)
         if commands and history.end is not None and last >= history.end:
             raise _undo_across_split(history, commands[0])
         taken_out = self._resolve_skipped(history, commands, last)
@@ -335,10 +335,9 @@ class Archive:
                 chosen, key=lambda history: history.group
             ):  # group 0 decides which others exist
                 own = [command for command in commands if history.has_command(command)]
-                if (split := replacing_split(cut.listed.splits, history.group)) is not None:
-                    seal = split.seals[history.group - split.first_parent]
-                    if inherited := [command for command in own if command.entry <= seal.index]:
-                        raise _undo_across_split(history, inherited[0])
+                seal = cut.listed.topology.seal_of(history.group)
+                if seal and (inherited := [command for command in own if command.entry <= seal.index]):
+                    raise _undo_across_split(history, inherited[0])
                 if history.group not in {*cut.pasts, *cut.unopened}:
                     raise NotArchived(f"the cluster had no state machine {history.name} at that moment")
                 last = cut.state_of(history.group).position
@@ -445,11 +444,9 @@ class Archive:
         self, chosen: Sequence[MachineHistory], machine: MachineRef
     ) -> Iterator[MachineHistory]:
         """Yield the removed state machines whose names were reused by the chosen state machines."""
-        is_one_shard = (
-            len(chosen) == 1 and chosen[0].is_shard and (chosen[0].shards > 1 or chosen[0].is_attached)
-        )
+        is_one_shard = len(chosen) == 1 and (chosen[0].place.shards > 1 or chosen[0].place.is_attached)
         name_of = attrgetter("name" if is_one_shard else "machine_name")
-        later = {name_of(history): history.first_group for history in chosen}
+        later = {name_of(history): history.place.root for history in chosen}
         for history in self.history.machines.values():
             if history.group < later.get(name_of(history), 0) and (
                 isinstance(machine, str) or machine.name in history.served.classes

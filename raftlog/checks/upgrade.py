@@ -22,11 +22,12 @@ from raftlog.checks.determinism import CheckFailed
 from raftlog.checks.diagnosis.shrinker import shrink_commands
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.reproduction import as_test
-from raftlog.core.group_list import GroupList, ListedGroup, without_shard
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
+from raftlog.core.topology import GroupName, GroupRole
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.machine.naming import machine_names
+from raftlog.machine.naming import stored_topology
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import StreamReader, write_stream
 from raftlog.machine.serialization import split_call
@@ -134,7 +135,7 @@ def check_upgrade(
             try:
                 _check(old, new, history)
             except CheckFailed as failed:
-                if name != without_shard(name):
+                if not GroupName.parse(name).is_whole:
                     failed.add_note(f"This was found in the shard {name}.")
                 raise
     elif commands is not None:
@@ -342,21 +343,22 @@ def _choose_groups(
     backup: Path, listed: GroupList, first: str, classes: Collection[str], name: str
 ) -> list[GroupId]:
     """Return the groups called `name`, or else the groups that run any of `classes`. `first` is group 0's class."""
-    names = {group: without_shard(full) for group, full in machine_names(listed, first).items()}
-    class_of = {META_GROUP: first} | {listing.id: listing.machine for listing in listed.groups}
+    topology = stored_topology(listed, first)
     if name:
-        matches = [group for group in names if name.lower() in (names[group], listed.name_of(group))]
-        if listed.attached_to(name.lower()):  # a home and its attached groups have different classes
-            matches = [group for group in matches if class_of[group] in classes] or matches[:1]
+        matches = topology.serving(name)
+        if matches and matches[0].role is GroupRole.HOME:  # its attached groups have another class
+            matches = [group for group in matches if group.class_name in classes] or matches[:1]
     else:
-        matches = [group for group in names if len(names) == 1 or class_of[group] in classes]
-    if len({names[group] for group in matches}) != 1:
-        machines = ", ".join(dict.fromkeys(f"{names[group]} ({class_of[group]})" for group in names))
+        is_alone = len(topology.groups) == 1
+        matches = [
+            group for group in topology.groups if group.serves and (is_alone or group.class_name in classes)
+        ]
+    if len({group.machine_name for group in matches}) != 1:
         raise LookupError(
-            f"{backup} has the state machines {machines}: name one of them, as in "
-            f"machine={names[max(matches or names)]!r}"
+            f"{backup} has the state machines {topology.listing}: name one of them, as in "
+            f"machine={(matches or topology.groups)[-1].machine_name!r}"
         )
-    return matches
+    return [group.id for group in matches]
 
 
 async def _read_node(directory: Path) -> OfflineNode:

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from raftlog.core.group_list import GroupList, ListedGroup
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server import BadMachine, load_machine
@@ -103,7 +103,9 @@ def listed_machine_loader(
     except BadMachine as error:
         raise click.UsageError(str(error)) from error
     overrides = {name or default_name(machine.name): machine for name, machine in loaded}
-    names = list(dict.fromkeys(public_name(group.name) for group in listed.groups if not group.is_attached))
+    names = list(
+        dict.fromkeys(machine_name_in(group.name) for group in listed.groups if not group.is_attached)
+    )
     if unknown := sorted(set(overrides) - {*names, *listed.removed_names}):
         raise click.UsageError(
             f"the cluster has no state machine {unknown[0]!r} other than its first; it has: "
@@ -117,8 +119,8 @@ def listed_machine_loader(
             if group.is_attached:  # no flag names its class
                 raise click.UsageError(f"the attached group {group.name}: {error}") from error
             raise click.UsageError(
-                f"the state machine {public_name(group.name)}: {error}. After the first state machine's flag, "
-                f"--machine {public_name(group.name)}=module:Class names its class"
+                f"the state machine {machine_name_in(group.name)}: {error}. After the first state machine's flag, "
+                f"--machine {machine_name_in(group.name)}=module:Class names its class"
             ) from error
 
     # Import every class now, so that a missing one is reported before any work starts.

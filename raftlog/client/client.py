@@ -26,7 +26,7 @@ from raftlog.client.pipeline import Pipeline
 from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
-from raftlog.core.split import public_name
+from raftlog.core.topology import GroupName
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.directory import ServedMachine, ShardedMachine, StableName
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
@@ -314,7 +314,7 @@ class Client(Calls):
             return True
         lineage = self._root._running_router().lineage_of(later)
         # A name such as `carts.1` stands for fewer keys after a split.
-        is_whole = self._name == public_name(self._name)
+        is_whole = GroupName.parse(self._name).is_whole
         return is_whole and lineage is not None and lineage.contains(earlier) and lineage.contains(later)
 
     async def _emitting_shards(

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.split import replacing_split
+from raftlog.core.topology import Group
 from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.event import BEGINNING, Position, group_of_history, history_of
 from raftlog.machine.shard_key import shard_of_key
@@ -20,39 +21,24 @@ class Lineage:
     def __init__(self, cluster: ClusterId, directory: MachineDirectory, group: GroupId) -> None:
         self._cluster = cluster
         self.directory = directory
-        names = {
-            split.name
-            for split in directory.splits
-            if group in split.parents or split.parent_of(group) is not None
-        }
-        self._splits = [split for split in directory.splits if split.name in names]
-        if self._splits:
-            oldest = self._splits[0]
-            self.name, first, shards = oldest.name, oldest.first_parent, oldest.old_shards
-        elif (served := directory.of_group(group)) is not None and not served.is_attached:
-            self.name, first, shards = served.machine_name, GroupId(group - served.shard), served.shards
-        else:
-            self.name, first, shards = "", group, 0
+        own = directory.topology.find(group)
+        family = [Group.of(group, "")] if own is None or own.is_attached else directory.topology.family(group)
+        self._oldest = family[0]
+        self.name, first, shards = family[0].machine_name, family[0].root, family[0].shards
         parts = [self._in_group(BEGINNING, first + shard) for shard in range(shards or 1)]
         self.beginning = Position.of_shards(parts) if shards else parts[0]
         """The position before the state machine's first event."""
-        self.shards = {part.history: (shard, shards) for shard, part in enumerate(parts)}
+        self.shards = {history_of(cluster, each.id): (each.shard, each.shards) for each in family}
         """By the history of each group that has started: its shard, and the number of shards in its layout or 0."""
-        for split in self._splits:
-            for parent in split.parents[: len(split.seals)]:
-                for shard, child in split.children_of(parent).items():
-                    self.shards[history_of(cluster, child)] = shard, split.shards
 
     def locate(self, position: Position) -> Position | None:
         """Return a position that lacks a history with its history, or None if it could be in several shards."""
         if position == BEGINNING:
             return self.beginning
-        if self.beginning.shards or not self._splits or not (seals := self._splits[0].seals):
+        if self.beginning.shards or (seal := self._oldest.seal) is None:
             return None
         # The children continue the parent's indexes, so an index up to the seal can only be the parent's.
-        return (
-            position.in_history(self.beginning.history) if position <= Position(seals[0].index + 1) else None
-        )
+        return position.in_history(self.beginning.history) if position <= Position(seal.index + 1) else None
 
     def contains(self, position: Position) -> bool:
         """Return whether all parts of a position are in groups of this state machine."""
@@ -99,7 +85,7 @@ class Lineage:
         is_whole, advanced = self.is_whole(position), []
         for part in {part.history: part for part in position.shards or [position]}.values():
             group = group_of_history(part.history)
-            split = replacing_split(self._splits, group)
+            split = replacing_split(self.directory.splits, group)
             if split is None or (seal := split.seal_of(group)) is None or part.index <= seal.index:
                 advanced.append(part)
                 continue
@@ -116,4 +102,4 @@ class Lineage:
 
 def knows_group(directory: MachineDirectory, group: GroupId) -> bool:
     """Return whether a directory lists a group, or has the split that replaced the group."""
-    return directory.of_group(group) is not None or replacing_split(directory.splits, group) is not None
+    return directory.of_group(group) is not None or directory.topology.is_parent(group)

@@ -13,7 +13,6 @@ from raftlog.client.engine import Engine, EngineOptions, OrderedEngine
 from raftlog.client.methods import Calls
 from raftlog.client.router import Router, Routes, Target
 from raftlog.core.ids import GroupId
-from raftlog.core.split import replacing_split
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.event import Position
 from raftlog.machine.method import Call
@@ -180,8 +179,7 @@ class _PipelineRoute:
     def _on_directory(self, encoded: bytes) -> None:
         assert self._running is not None, "only a running engine receives a directory"
         self._router().first.bind_to(self._running[0].cluster_id)  # group ids are per cluster
-        splits = self._router().update_directory(encoded).splits
-        is_split = replacing_split(splits, self._running[0].group) is not None
+        is_split = self._router().update_directory(encoded).topology.is_parent(self._running[0].group)
         self._running[0].redirect(self._group(self._targets.items()), is_split=is_split)
 
     async def close(self) -> None:

@@ -17,9 +17,9 @@ from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.engine.blocking_attempts import BlockingAttempts
 from raftlog.client.engine.pending_calls import PendingCall
 from raftlog.client.lineage import Lineage
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
-from raftlog.core.split import Split, public_name, replacing_split
+from raftlog.core.split import Split
+from raftlog.core.topology import GroupName, Topology
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, ShardedMachine
 from raftlog.machine.event import Position, group_of_history
 from raftlog.machine.method import Call
@@ -29,9 +29,7 @@ from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.split_routing import (
     WAS_SPLIT,
     group_with_result,
-    original_group,
     serving_group,
-    serving_groups,
 )
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
@@ -64,6 +62,8 @@ class Target(NamedTuple):
     """The name of a sharded state machine."""
     splits: tuple[Split, ...] = ()
     """The cluster's splits, if children have replaced any of the `groups`."""
+    heirs: tuple[GroupId, ...] = ()
+    """The groups that have the keys after these splits."""
 
     @classmethod
     def of(cls, groups: Sequence[ServedMachine]) -> "Target":
@@ -76,7 +76,7 @@ class Target(NamedTuple):
     @property
     def serving_groups(self) -> list[GroupId]:
         """The groups that have the target's keys now."""
-        return serving_groups(self.splits, *self.groups)
+        return list(self.heirs) or self.groups
 
     @property
     def is_sharded(self) -> bool:
@@ -223,7 +223,7 @@ class Router:
             target = self.target_of(name, method.owner)
         except NoSuchMachine:
             return None
-        group = group_with_result(self._splits, target.group, target.shards, method, body)
+        group = group_with_result(self._topology, target.group, target.shards, method, body)
         return None if group is None else self._engine_of(group)
 
     async def current_target(self, choose: Callable[[], Target], timeout: float) -> Target | Result:
@@ -253,7 +253,7 @@ class Router:
             if isinstance(target, Result):
                 return target
             splits = self._splits
-            groups = serving_groups(splits, *target.groups) if name == public_name(name) else target.groups
+            groups = self._topology.heirs(*target.groups) if GroupName.parse(name).is_whole else target.groups
             engines = list(map(self._engine_of, groups))
             reads = [
                 engine.query_with_position(
@@ -361,9 +361,7 @@ class Router:
         except NoSuchMachine:
             return None
         if (group := target.group_for(method, body)) is None:
-            name = public_name(name) or next(
-                split.name for split in target.splits if split.seal_of(target.group)
-            )
+            name = self._topology[target.group].machine_name
             raise ShardedMachine(
                 f"each shard of {name} has its own log: name one, as in client.machine('{name}.0')"
             )
@@ -380,14 +378,16 @@ class Router:
         if not splits or (not name and self._default_engine is not None):
             return target
         # Parents are replaced in the order of their shards.
-        return target._replace(splits=splits) if replacing_split(splits, target.group) else target
+        if not self._topology.is_parent(target.group):
+            return target
+        return target._replace(splits=splits, heirs=tuple(self._topology.heirs(*target.groups)))
 
     def _listed_target(self, name: str, owner: str) -> Target:
         if not name and (self._default_engine is not None or not owner):
             return Target(self._options.group)
         if self.directory is None:
             raise NoSuchMachine("no node has sent the cluster's list of state machines yet")
-        if name != without_shard(name):
+        if GroupName.parse(name).number_suffix:
             return Target(self.directory.group_of_shard(name))
         return Target.of(self.directory.groups_named(name) if name else self.directory.groups_of_class(owner))
 
@@ -425,8 +425,7 @@ class Router:
             self.first.route_by_directory(self._is_first)
             self.first.use_dialer(self._links.dialer_of(META_GROUP))
         for group, (engine, _) in list(self._engines.items()):
-            split = replacing_split(directory.splits, group)
-            if split and (seal := split.seal_of(group)) and engine.routing and not engine.is_split:
+            if (seal := directory.topology.seal_of(group)) and engine.routing and not engine.is_split:
                 self._release_blocking_links(engine)
                 engine.on_split(self, seal.index)
         # Notify the engines whose state machine has been removed.
@@ -436,6 +435,10 @@ class Router:
         return directory
 
     @property
+    def _topology(self) -> Topology:
+        return Topology() if self.directory is None else self.directory.topology
+
+    @property
     def _splits(self) -> tuple[Split, ...]:
         return () if self.directory is None else self.directory.splits
 
@@ -443,9 +446,7 @@ class Router:
         """Return the engines of the groups that have a split group's keys. There are none after their removal."""
         if (directory := self.directory) is None or self._stopped:
             return []
-        return list(
-            map(self._running_engine, filter(directory.of_group, serving_groups(self._splits, group)))
-        )
+        return list(map(self._running_engine, filter(directory.of_group, directory.topology.heirs(group))))
 
     def successor_for(self, group: GroupId, call: PendingCall) -> Engine | None:
         """Return the engine that now runs a split group's call, or None if the call belongs to no single shard."""
@@ -463,7 +464,8 @@ class Router:
     def _is_first(self, owner: str) -> bool:
         """Return whether the methods of the class `owner` are routed to group 0 or its descendants."""
         try:
-            return original_group(self._splits, self.target_of("", owner).group) == META_GROUP
+            group = self.target_of("", owner).group
+            return META_GROUP in (group, *self._topology.ancestors(group))
         except NoSuchMachine:
             return False
 

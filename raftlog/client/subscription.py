@@ -27,7 +27,7 @@ from raftlog.client.subscription_errors import FailedNodes, NodeFailure
 from raftlog.client.subscription_errors import HistoryChanged as HistoryChanged
 from raftlog.client.subscription_errors import SubscriptionRefused as SubscriptionRefused
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
-from raftlog.core.split import public_name, replacing_split
+from raftlog.core.topology import GroupName
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import MachineDirectory, ServedMachine, event_name
 from raftlog.machine.event import (
@@ -165,7 +165,7 @@ class Subscription(Generic[E]):
         self._random, self._tasks, self._find_shards = random, tasks, find_shards
         self._shards: MergedShards | None = None
         self._find_directory = find_directory
-        self._follows_splits = isinstance(group, str) and group == public_name(group)
+        self._follows_splits = isinstance(group, str) and GroupName.parse(group).is_whole
         self._lineage: Lineage | None = None
 
     @property
@@ -491,8 +491,8 @@ class Subscription(Generic[E]):
         """
         if not self._follows_splits or self._find_directory is None:
             raise SubscriptionRefused(SPLIT)
-        directory = await self._find_directory(lambda known: bool(replacing_split(known.splits, parent)))
-        if directory is None or replacing_split(directory.splits, parent) is None:
+        directory = await self._find_directory(lambda known: known.topology.is_parent(parent))
+        if directory is None or not directory.topology.is_parent(parent):
             await asyncio.sleep(_LOOKUP_RETRY_SECONDS)
         elif not self.closed:
             await self._read_from(Lineage(self._cluster_id, directory, parent), self.position)

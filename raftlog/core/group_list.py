@@ -9,7 +9,7 @@ omitted at their defaults. The earlier fields get their defaults from factories,
 
 import weakref
 from bisect import bisect_left
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from operator import attrgetter
 
 import msgspec
@@ -18,7 +18,8 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
 from raftlog.core.split import Birth, Split
-from raftlog.core.topology import Group, Topology
+from raftlog.core.topology import Group, GroupName, GroupRole, Topology
+from raftlog.core.topology import shard_name as shard_name
 
 MAX_GROUPS = 256
 """The max number of state machines in a cluster, and of placed replicas per node."""
@@ -63,12 +64,8 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def is_attached(self) -> bool:
-        """Whether this is a placed group with its own class that belongs to a state machine on all nodes, its home.
-
-        The attached groups of `topics` are `topics.1`, `topics.2` and so on, with that number in `shard`. Their ids
-        need not be consecutive. They have the home's roles, get no unnamed requests, and are removed with the home.
-        """
-        return self.shard > 0 and not self.shards
+        """Whether this is an attached group such as `topics.1`. The ids of a home's groups need not be consecutive."""
+        return GroupRole.of_numbers(self.shard, self.shards) is GroupRole.ATTACHED
 
     @property
     def first_group(self) -> GroupId:
@@ -77,8 +74,8 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def machine_name(self) -> str:
-        """The name of the state machine, without the number of the shard."""
-        return without_shard(self.name)
+        """The name of the group's layout, which is the state machine's name only for a `Group.is_public` group."""
+        return GroupName.parse(self.name).layout
 
 
 class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, weakref=True):
@@ -145,13 +142,19 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, w
 
     def groups_of(self, machine_name: str) -> list[ListedGroup]:
         """Return the group or the shards of a state machine, without its attached groups."""
-        return [
-            group for group in self.groups if group.machine_name == machine_name and not group.is_attached
-        ]
+        return self.records(self.topology.layout(machine_name))
 
     def attached_to(self, machine_name: str) -> list[ListedGroup]:
         """Return the attached groups of a state machine, in the order of their numbers."""
-        return [group for group in self.groups if group.is_attached and group.machine_name == machine_name]
+        topology = self.topology
+        attached = (
+            id for home in topology.layout(machine_name) for id in topology.attached_to(home.id).values()
+        )
+        return self.records(topology[id] for id in attached)
+
+    def records(self, groups: Iterable[Group]) -> list[ListedGroup]:
+        """Return the records of groups that the topology has selected. Group 0 has no record."""
+        return [record for group in groups if (record := self.find(group.id)) is not None]
 
     def placement_of(self, group: GroupId) -> Placement | None:
         listed = self.find(group)
@@ -174,10 +177,10 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, w
 
     def was_removed(self, group: GroupId) -> bool:
         """Return whether the group once existed and has been removed."""
-        return 0 < group < self.next_id and self.find(group) is None and not self._is_future_child(group)
-
-    def _is_future_child(self, group: GroupId) -> bool:
-        return any(not split.finished_at and split.parent_of(group) is not None for split in self.splits)
+        if not 0 < group < self.next_id or self.find(group) is not None:
+            return False
+        known = self.topology.find(group) if self.is_splitting else None
+        return known is None or known.role is not GroupRole.FUTURE_CHILD
 
     def with_placements(
         self, placements: Mapping[GroupId, Placement], policy: PlacementPolicy
@@ -214,14 +217,8 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, w
         )
 
 
-def shard_name(machine_name: str, shard: int) -> str:
-    """Return the name of a shard's group. The name of a state machine cannot contain a dot."""
-    return f"{machine_name}.{shard}"
-
-
 def without_shard(name: str) -> str:
-    """Return the state machine's name from the name of a group: `carts` for `carts.3`."""
-    return name.partition(".")[0]
+    return GroupName.parse(name).layout
 
 
 def why_invalid_attached_count(count: int) -> str:

@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from raftlog.core.ids import EntryId, GroupId
+from raftlog.core.ids import NOTHING, EntryId, GroupId
 from raftlog.core.split import Split
 
 
@@ -238,6 +238,10 @@ class Topology:
             groups = [group for group in relatives if any(parent.covers(group) for parent in parents)]
         return [group for group in groups if group.serves]
 
+    def logs(self, name: str) -> list[Group]:
+        """Return the groups for an operation on logs or leaders. A parent counts only if the name is its own."""
+        return (self.serving(name) if GroupName.parse(name).is_whole else []) or self.storing(name)
+
     def with_keys(self, name: str) -> list[Group]:
         """Return the serving groups among which the keys of a name are divided. A home has all its keys itself."""
         groups = self.serving(name)
@@ -254,7 +258,7 @@ class Topology:
                         return shard
         return None
 
-    def why_unknown(self, name: str, source: str = "the cluster") -> str:
+    def why_unknown(self, name: str) -> str:
         """Return the error message for a name that selects nothing."""
         parts = GroupName.parse(name.strip().lower())
         if layout := self.layout(parts.layout):
@@ -264,7 +268,7 @@ class Topology:
                 return f"there is no shard {name!r}: {first.layout} has the shards 0 to {first.shards - 1}"
             if count := len(self.attached_to(first.id)):
                 return f"there is no group {name!r}: {first.name} has the attached groups 1 to {count}"
-        return f"{source} has no state machine {name!r}; it has: {self.listing}"
+        return f"the cluster has no state machine {name!r}; it has: {self.listing}"
 
     @property
     def listing(self) -> str:
@@ -289,6 +293,10 @@ class Topology:
     def seal_of(self, group: GroupId) -> EntryId | None:
         """Return the last entry that a group's children inherit, or None if the group still has its keys."""
         return self[group].seal if group in self._children else None
+
+    def birth_of(self, group: GroupId) -> EntryId:
+        """Return the last entry that a started child has inherited, or `NOTHING` for any other group."""
+        return next(map(self.seal_of, self.ancestors(group)), None) or NOTHING
 
     def ancestors(self, group: GroupId) -> list[GroupId]:
         """Return the groups that had a group's keys before, the nearest first."""

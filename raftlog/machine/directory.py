@@ -3,19 +3,16 @@
 Nodes build the directory from the group list and send it to clients.
 """
 
-from bisect import bisect_left
 from collections.abc import Collection, Iterable
 from functools import cached_property
 from operator import attrgetter
 
 import msgspec
 
-from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId
-from raftlog.core.split import Split, is_layout_name, layout_name, public_name
-from raftlog.core.topology import Group, Topology
+from raftlog.core.split import Split
+from raftlog.core.topology import Group, GroupName, Topology, layout_name, machine_name_in, shard_name
 from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
-from raftlog.machine.split_routing import original_group
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
 
@@ -37,12 +34,12 @@ class StableName(str):
 
     @classmethod
     def of(cls, machine_name: str, shard: int, shards: int) -> "StableName":
-        return cls(shard_name(layout_name(public_name(machine_name), shards), shard))
+        return cls(shard_name(layout_name(machine_name_in(machine_name), shards), shard))
 
     @property
     def usual(self) -> str:
         """The shard's name until the shard is split, such as `carts.1`."""
-        return shard_name(public_name(self), int(self.partition(".")[2]))
+        return GroupName.parse(self).public
 
 
 class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,12 +66,11 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def machine_name(self) -> str:
-        """The name of the state machine, without the number of the shard."""
-        return without_shard(self.name)
+        """The name of the group's layout: see `ListedGroup.machine_name`."""
+        return GroupName.parse(self.name).layout
 
     @property
     def is_attached(self) -> bool:
-        """Whether this is an attached group, whose number is `shard`: see `ListedGroup.is_attached`."""
         return self.shard > 0 and not self.shards
 
     def emits(self, kinds: Collection[str]) -> bool:
@@ -114,25 +110,14 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
     @property
     def by_age(self) -> list[ServedMachine]:
         """The only group or shard 0 of each state machine, the oldest state machine first. A split keeps the order."""
-        firsts = [machine for machine in self.machines if not machine.shard]
         if not self.splits:
-            return firsts
-        visible = (machine for machine in firsts if not is_layout_name(machine.name))
-        return sorted(visible, key=lambda machine: original_group(self.splits, machine.group))
+            return [machine for machine in self.machines if not machine.shard]
+        return [self._by_group[group.id] for group in self.topology.machines]
 
     def group_of_shard(self, name: str) -> GroupId:
         """Return the group for a shard's name or `StableName`, even a removed parent. Raises NoSuchMachine."""
-        if is_layout_name(name):
-            layout, _, number = name.partition(".")
-            present = self.groups_named(public_name(name))[0]
-            layouts = {present.group: present.shards}
-            for split in reversed(self.splits):
-                if split.first_child in layouts:
-                    layouts[split.first_parent] = split.old_shards
-            for first, shards in layouts.items():
-                if layout == layout_name(present.machine_name, shards) and number in map(str, range(shards)):
-                    return GroupId(first + int(number))
-        return self.named(name).group
+        shard = self.topology.with_stable_name(name)
+        return self.named(name).group if shard is None else shard.id
 
     def encode(self) -> bytes:
         """Encode the directory for clients, with a placeholder in `machines` for each former shard, even a removed one.
@@ -165,50 +150,25 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
     def named(self, name: str) -> ServedMachine:
         """Return the group with this name, ignoring case. Raises NoSuchMachine, also for a sharded state machine."""
         groups = self.groups_named(name)
-        return groups[0] if name != without_shard(name) else _unsharded(groups)
+        return groups[0] if GroupName.parse(name).number_suffix else _unsharded(groups)
 
     def groups_named(self, name: str) -> list[ServedMachine]:
         """Return all shards of the named state machine, or else the one group with this name.
 
         Raises NoSuchMachine if the name is unknown.
         """
-        wanted = name.strip().lower()
-        machines = self.machines + self.other_layouts
-        for machine in machines:
-            if machine.name == wanted:
-                return [machine]
-        if shards := [machine for machine in machines if machine.machine_name == wanted]:
-            return shards
-        if whole := next(
-            (one for one in self.machines if one.shards and one.machine_name == without_shard(wanted)), None
-        ):
-            raise NoSuchMachine(
-                f"there is no shard {name!r}: {whole.machine_name} has the shards 0 to {whole.shards - 1}"
-            )
-        home = without_shard(wanted)
-        if count := sum(one.is_attached and one.machine_name == home for one in self.machines):
-            raise NoSuchMachine(f"there is no group {name!r}: {home} has the attached groups 1 to {count}")
-        raise NoSuchMachine(f"the cluster has no state machine {name!r}; it has: {self._listing}")
+        if not (groups := self.topology.named(name)):
+            raise NoSuchMachine(self.topology.why_unknown(name))
+        return [self._by_group[group.id] for group in groups]
 
     @property
     def all_groups(self) -> tuple[ServedMachine, ...]:
         """The groups of all layouts, by id."""
         return tuple(sorted(self.machines + self.other_layouts, key=attrgetter("group")))
 
-    def groups_in_all_layouts(self, name: str) -> list[ServedMachine]:
-        """Like `groups_named`, but a state machine's name also selects its attached groups and other layouts."""
-        wanted = name.strip().lower()
-        return [each for each in self.all_groups if public_name(each.name) == wanted] or self.groups_named(
-            name
-        )
-
     def of_group(self, group: GroupId) -> ServedMachine | None:
         """Return the state machine of a group, or None if the group does not exist."""
-        for machines in (self.machines, self.other_layouts):
-            at = bisect_left(machines, group, key=attrgetter("group"))
-            if at < len(machines) and machines[at].group == group:
-                return machines[at]
-        return None
+        return self._by_group.get(group)
 
     def of_class(self, name: str) -> ServedMachine:
         """Return the one group of `groups_of_class`. Raises NoSuchMachine, also for a sharded state machine."""
@@ -257,8 +217,8 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
             return [self.machines[0]]
         if not candidates:
             raise NoSuchMachine(
-                f"the cluster has no state machine {description}; it has: {self._listing}. `raftlog machine "
-                "add` adds one"
+                f"the cluster has no state machine {description}; it has: {self.topology.listing}. "
+                "`raftlog machine add` adds one"
             )
         routable = [machine for machine in candidates if not machine.by_name_only]
         if len(candidates) > 1:
@@ -271,9 +231,9 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
             f"client.machine({candidates[0].machine_name!r}) or --machine {candidates[0].machine_name}"
         )
 
-    @property
-    def _listing(self) -> str:
-        return ", ".join(map(str, self.by_age))
+    @cached_property
+    def _by_group(self) -> dict[GroupId, ServedMachine]:
+        return {machine.group: machine for machine in self.machines + self.other_layouts}
 
 
 def _unsharded(groups: list[ServedMachine]) -> ServedMachine:

@@ -12,13 +12,13 @@ from raftlog.core.group_list import (
     NO_GROUPS,
     GroupList,
     ListedGroup,
-    shard_name,
     why_invalid_attached_count,
 )
 from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
-from raftlog.core.split import is_layout_name, public_name, running_split
+from raftlog.core.split import running_split
+from raftlog.core.topology import GroupName, shard_name
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import command
 from raftlog.machine.typed_machine import Machine
@@ -223,16 +223,17 @@ class Groups(Machine):
             if listed.was_removed(GroupId(group)):
                 return
             raise MachineNotChanged(f"the cluster has no group {group} that could be removed")
-        name = public_name(removed.name)
+        topology = listed.topology
+        name = topology[group].machine_name
         if running_split(listed.splits, name) is not None:
             raise MachineNotChanged(f"{name} is being split: cancel the split, or wait until it has finished")
-        if is_layout_name(removed.name):
+        if not topology[group].is_public:
             raise MachineNotChanged(
                 f"{removed.name} is a former part of {name}, and is removed automatically"
             )
         names = (*(earlier for earlier in listed.removed_names if earlier != name), name)
         self._change(
-            groups=tuple(entry for entry in listed.groups if public_name(entry.name) != name),
+            groups=tuple(entry for entry in listed.groups if topology[entry.id].machine_name != name),
             splits=tuple(split for split in listed.splits if split.name != name),
             cancelled_splits=tuple(row for row in listed.cancelled_splits if row[0] != name),
             removed_names=names[-_MAX_REMOVED_NAMES:],
@@ -280,7 +281,7 @@ def check_attachable(
 ) -> list[ListedGroup]:
     """Return a state machine's attached groups. Raise MachineNotChanged unless it can have `total` of this class."""
     home = next(iter(listed.groups_of(name)), None)
-    if is_layout_name(name) or (home is None and name != (listed.first_name or first.name)):
+    if GroupName.parse(name).layout_suffix or (home is None and name != (listed.first_name or first.name)):
         raise MachineNotChanged(f"the cluster has no state machine {name!r}: see `raftlog machine list`")
     if home is not None and home.placement is not None:
         raise MachineNotChanged(

@@ -4,7 +4,8 @@ import re
 from typing import Final, NamedTuple
 
 from raftlog.core.group_list import GroupList
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import GroupId
+from raftlog.core.topology import Topology
 
 SHORT_NAMES: Final = {
     "kv": "statemachines.kv:KeyValue",
@@ -76,12 +77,9 @@ def why_not_importable(spec: str) -> str | None:
     )
 
 
-def machine_names(listed: GroupList, first: str) -> dict[GroupId, str]:
-    """Return each group's state machine name, for tools that read files. `first` is the class name of group 0."""
-    return {
-        META_GROUP: listed.first_name or default_name(first),
-        **{group.id: group.name for group in listed.groups},
-    }
+def stored_topology(listed: GroupList, first: str) -> Topology:
+    """Return the topology of a backup or a data directory. `first` is the class name of group 0."""
+    return listed.topology_with(default_name(first), first)
 
 
 def group_label(group: GroupId, name: str) -> str:

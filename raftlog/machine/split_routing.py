@@ -1,9 +1,10 @@
-"""Follows splits from a group to the groups that have its keys now. Clients and nodes use the same functions."""
+"""Routes a call from a split group to the child that has its keys. Clients and nodes use the same functions."""
 
 from collections.abc import Sequence
 
 from raftlog.core.ids import GroupId
 from raftlog.core.split import Split, replacing_split
+from raftlog.core.topology import Topology
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.seal import SEALED
@@ -22,16 +23,6 @@ WAS_SPLIT = refusal(
 def is_rejected_by_split(result: Result) -> bool:
     """Return whether a call has had no effect because its group is being split, or was split."""
     return result.kind is Kind.FAILED and result in (SEALED, WAS_SPLIT)
-
-
-def serving_groups(splits: Sequence[Split], *groups: GroupId) -> list[GroupId]:
-    """Return the groups that now have the keys of `groups`, ordered by id. Each key is in exactly one of them."""
-    serving = set(groups)
-    for split in splits:  # the oldest first
-        for parent in [group for group in serving if split.seal_of(group) is not None]:
-            serving.remove(parent)
-            serving.update(split.children_of(parent).values())
-    return sorted(serving)
 
 
 def serving_group(
@@ -53,16 +44,8 @@ def serving_group(
     return group
 
 
-def original_group(splits: Sequence[Split], group: GroupId) -> GroupId:
-    """Return a group's oldest ancestor, or the group itself if no split has created it."""
-    for split in reversed(splits):
-        if (parent := split.parent_of(group)) is not None:
-            group = parent
-    return group
-
-
 def group_with_result(
-    splits: Sequence[Split], first: GroupId, shards: int, method: Call, body: bytes
+    topology: Topology, first: GroupId, shards: int, method: Call, body: bytes
 ) -> GroupId | None:
     """Return a group that has inherited a command's stored result, if the command ran before a split.
 
@@ -77,7 +60,7 @@ def group_with_result(
             return 0
 
     group = GroupId(first + shard_among(shards or 1))
-    while (split := replacing_split(splits, group)) is not None:
+    while (split := replacing_split(topology.splits, group)) is not None:
         children = split.children_of(group)
         group = children.get(shard_among(split.shards), min(children.values()))
-    return None if original_group(splits, group) == group else group
+    return group if topology.ancestors(group) else None

@@ -15,11 +15,11 @@ from typing import NamedTuple, Protocol, TypeAlias
 from msgspec.structs import replace
 
 from raftlog.core.entry import Command, CommandId, Entry
-from raftlog.core.group_list import GroupList, ListedGroup, without_shard
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.placement import Placement
-from raftlog.core.split import is_layout_name
+from raftlog.core.topology import GroupName
 from raftlog.core.versions import MANY_GROUPS, PLACES_GROUPS, OutdatedRelease, Versions
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.call_errors import CallError, CallFailed, call_error
@@ -160,7 +160,8 @@ class GroupManager:
             cluster = self._directory_members = self._meta_replica.membership
             addresses = {member.id: member.client_address for member in cluster.members}
             first = self._served(META_GROUP, self.first_machine.name, self.first_machine.machine)
-            if is_layout_name(first.name):
+            topology = self.listed.topology
+            if not topology[META_GROUP].is_public:
                 first = replace(first, classes=(Groups.name,), events=(), by_name_only=True)
             others = [
                 replace(
@@ -175,10 +176,10 @@ class GroupManager:
                 for group in self.listed.groups
             ]
             self._directory = MachineDirectory(
-                (first, *(machine for machine in others if not is_layout_name(machine.name))),
+                (first, *(machine for machine in others if topology[machine.group].is_public)),
                 self.listed.changes,
                 self.listed.splits,
-                tuple(machine for machine in others if is_layout_name(machine.name)),
+                tuple(machine for machine in others if not topology[machine.group].is_public),
             )
         return self._directory
 
@@ -195,7 +196,7 @@ class GroupManager:
             machine = replica.applier.class_versions.name
         classes = (machine,) if machine_class is None else class_names(machine_class, machine)
         events = () if machine_class is None else tuple(map(event_name, machine_class.emits))
-        is_default = without_shard(name) == default_name(classes[0])
+        is_default = GroupName.parse(name).layout == default_name(classes[0])
         return ServedMachine(
             group=group, name=name, classes=classes, events=events, has_default_name=is_default
         )
@@ -329,9 +330,10 @@ class GroupManager:
             raise MachineNotChanged(
                 f"{name} is the cluster's first state machine, whose log lists all others: it cannot be removed"
             )
-        if name != without_shard(name):
-            part = "an attached group" if first.is_attached else "a shard"
-            raise MachineNotChanged(f"{name} is {part}: only {first.machine_name} as a whole can be removed")
+        if GroupName.parse(name).number_suffix:
+            place = self.directory.topology[first.group]
+            part = "an attached group" if place.is_attached else "a shard"
+            raise MachineNotChanged(f"{name} is {part}: only {place.machine_name} as a whole can be removed")
         (result,) = await self.propose(encode_call(Groups.remove, first.group))
         decode_result(Groups.remove, result)
         return first.group

@@ -22,7 +22,6 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
-from raftlog.core.split import replacing_split
 from raftlog.core.status import Status
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.group_state import RestoredState
@@ -591,14 +590,16 @@ class Node:
         if seal is None:
             return index
         # This replica may lag at a seal that was lifted, and have relayed the results of later commands.
-        if (split := replacing_split(self.machines.listed.splits, group)) is None:
+        if (final := self.machines.listed.topology.seal_of(group)) is None:
             return min(index, max(seal.at.index, self.forwarded_index(group)))
-        return min(index, (split.seal_of(group) or seal.at).index)
+        return min(index, final.index)
 
     def _is_sealed(self, replica: Replica) -> bool:
         """Return whether a split has frozen a replica's state, or has given its keys to other groups."""
-        splits = self.machines.listed.splits
-        return replica.applier.seal is not None or bool(splits and replacing_split(splits, replica.group))
+        listed = self.machines.listed
+        return replica.applier.seal is not None or bool(
+            listed.splits and listed.topology.is_parent(replica.group)
+        )
 
     def _wrong_shard(self, group: GroupId, machine: int, body: bytes) -> Result | None:
         """Return the error reply for a call that must not run in this shard, or None."""

@@ -47,7 +47,6 @@ from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefuse
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result, encode_call, version_of
-from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
@@ -239,22 +238,20 @@ class OperatorService:
     def accept_replay(self, machine: str) -> list[tuple[str, str]]:
         """Accept the differences in the replay of one state machine or of all. Return the name and text of each."""
         node = self._node()
-        directory = node.machines.directory
-        try:
-            chosen = directory.groups_in_all_layouts(machine) if machine else directory.all_groups
-        except NoSuchMachine as error:
-            raise CallRefused(Code.NOT_FOUND, str(error)) from None
+        topology = node.machines.directory.topology
+        if not (chosen := topology.storing(machine) if machine else topology.groups):
+            raise CallRefused(Code.NOT_FOUND, topology.why_unknown(machine))
         differences = [
-            (served.name, text)
-            for served in chosen
-            if node.serves(served.group)
-            for text in node.replica(served.group).accept_replay()
+            (group.name, text)
+            for group in chosen
+            if node.serves(group.id)
+            for text in node.replica(group.id).accept_replay()
         ]
         return differences + [
-            (served.name, f"the check {name} was skipped")
-            for served in chosen
+            (group.name, f"the check {name} was skipped")
+            for group in chosen
             for name in STARTUP_CHECKS
-            if node.skipped_checks.clear(name, served.group)
+            if node.skipped_checks.clear(name, group.id)
         ]
 
     async def transfer(self, group: GroupId, target: NodeId | None) -> NewLeader | LeaderAt:

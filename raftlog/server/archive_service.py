@@ -23,7 +23,6 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.membership import encode_membership
 from raftlog.core.placement import Placement
-from raftlog.core.split import is_layout_name
 from raftlog.machine.directory import class_names
 from raftlog.machine.naming import spec_of_class
 from raftlog.node import Node
@@ -140,7 +139,7 @@ class ArchiveService:
         return RunningClass(
             name=served.name,
             classes=class_names(kind, kind.name)
-            if group == META_GROUP and is_layout_name(served.name)
+            if group == META_GROUP and not node.machines.listed.topology[group].is_public
             else served.classes,
             spec=code.spec if code is not None and encoded_code else spec_of_class(kind),
             release=__version__,

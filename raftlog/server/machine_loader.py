@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.class_warnings import warn_of_mistakes
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
@@ -38,7 +38,7 @@ def load_listed_machine(
         BadMachine: the class cannot be loaded, or its name differs from the one that the cluster has recorded.
     """
     # An attached group has its home's name, but not its class.
-    named = None if listed.is_attached else configured.get(public_name(listed.name))
+    named = None if listed.is_attached else configured.get(machine_name_in(listed.name))
     machine = named or load_further_machine(listed.spec)
     if machine.name != listed.machine:
         raise BadMachine(

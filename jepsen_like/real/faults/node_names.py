@@ -1,13 +1,13 @@
 """`NodeNames`: finds the node that a name such as `leader:carts.3` stands for."""
 
 from collections.abc import Iterable
+from functools import partial
 
 from jepsen_like.faults import LEADER
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.util.suggestions import did_you_mean
-from raftlog.admin.codec import is_attached
 from raftlog.admin.group_view import GroupView, group_views
-from raftlog.core.split import public_name
+from raftlog.core.topology import GroupRole, owner_of_key
 from raftlog.machine.shard_key import ShardKey, shard_of_key
 
 
@@ -37,13 +37,10 @@ class NodeNames:
             statuses = (await self._cluster.statuses()).values()
             if not (views := group_views(statuses)):
                 return False
-            name = machine or self._first or public_name(views[0].name)
-            named = [view for view in views if name == view.name]
-            named = [
-                view
-                for view in views
-                if name == public_name(view.name) and not (view.listed.retired or is_attached(view.listed))
-            ] or named
+            name, topology = machine or self._first or views[0].place.machine_name, views[0].topology
+            named = topology.logs(name)
+            if named and named[0].role is GroupRole.HOME:
+                named = named[:1]
             if not named and any(status.serving for status in statuses):
                 known = [view.name for view in views]
                 raise ValueError(
@@ -59,8 +56,8 @@ class NodeNames:
                         f"{name} has {len(named)} shards, each with its own leader and nodes: name a shard, as in "
                         f"'leader:{name}.0' or leader('{name}.0'), or a key, as in leader('{name}', key=...)"
                     )
-                named = [view for view in named if view.listed.shard == shard_of_key(key, view.listed.shards)]
-            led.extend(view for view in named if view.leader is not None)
+                named = list(filter(None, [owner_of_key(named, partial(shard_of_key, key))]))
+            led.extend(view for view in views if view.place in named and view.leader is not None)
             return bool(led)
 
         await self._cluster.until("a leader is known", is_led)

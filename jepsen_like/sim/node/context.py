@@ -30,7 +30,8 @@ from raftlog.core.entry import CommandId, Entry
 from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
-from raftlog.core.split import public_name, replacing_split
+from raftlog.core.split import replacing_split
+from raftlog.core.topology import machine_name_in
 from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.admin_port import SimAdminPort
@@ -321,7 +322,7 @@ class NodeTierContext:
 
 
 def _constant_part(listed: ListedGroup | None) -> ListedGroup | None:
-    return listed and replace(listed, placement=None, name=public_name(listed.name))
+    return listed and replace(listed, placement=None, name=machine_name_in(listed.name))
 
 
 def client_address(name: str, moves: int = 0) -> str:

@@ -65,7 +65,7 @@ class Checkpoints:
 
     def add_attached(self, home: GroupId, listed: GroupList) -> bool:
         """Extend a home's checkpoint to the attached groups in the backup's list. Return False if they do not fit."""
-        attached = attached_groups(listed, home)
+        attached = listed.topology.attached_to(home)
         if (begun := self._begun.get(home)) is None:
             return not attached
         if not attached.keys() >= set(begun.attached):
@@ -119,14 +119,9 @@ class Checkpoints:
                     await self._operator.hold_checkpoint(address, group, id)
 
 
-def attached_groups(listed: GroupList, home: GroupId) -> dict[int, GroupId]:
-    """Return the attached groups of a home by their numbers."""
-    return {group.shard: group.id for group in listed.attached_to(listed.name_of(home))}
-
-
 def uncut_warnings(listed: GroupList) -> list[str]:
     """Return a warning for each state machine with attached groups, for a backup that has no consistent cut."""
-    homes = dict.fromkeys(group.machine_name for group in listed.groups if group.is_attached)
+    homes = (home.name for home in listed.topology.homes)
     return [uncut_warning(f"the groups of {home} are copied as of different moments") for home in homes]
 
 

@@ -20,7 +20,6 @@ from raftlog.admin.backup.checkpoints import (
     CheckpointLost,
     Checkpoints,
     CheckpointSource,
-    attached_groups,
     uncut_warnings,
 )
 from raftlog.admin.backup.format import Header
@@ -38,8 +37,9 @@ from raftlog.admin.snapshots import (
     verify_manifest,
 )
 from raftlog.admin.status import NodeStatuses, StatusSource, cluster_statuses
-from raftlog.core.group_list import NO_GROUPS, GroupList, shard_name
+from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Index
+from raftlog.core.topology import Topology
 from raftlog.node.results import OLD_FAULT_TEXT
 from raftlog.storage.snapshots import Manifest
 from raftlog.util.clock import Clock
@@ -248,12 +248,10 @@ class _Cluster:
 
     def attached_to(self, home: GroupId) -> dict[int, GroupId]:
         """Return a home's attached groups by number, according to the latest status or to the copied list."""
+        if self.listed.placement_of(home) is not None:  # no home; spare each of many shards the work below
+            return {}
         machines = max(self.members.values(), key=_meta_group_applied).machines
-        name = next((machine.name for machine in machines if machine.group == home), "")
-        reported = {
-            each.shard: GroupId(each.group) for each in machines if each.name == shard_name(name, each.shard)
-        }
-        return reported | attached_groups(self.listed, home)
+        return Topology.of_status(machines).attached_to(home) | self.listed.topology.attached_to(home)
 
     def placed(self, group: GroupId) -> ListedMachine | None:
         """Return the current nodes of a placed group, or None if the group is on all nodes."""

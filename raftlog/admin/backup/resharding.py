@@ -21,7 +21,7 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.placement import DEFAULT_REPLICAS
-from raftlog.core.split import Attempt, BuiltChildren, Split, public_name, replacing_split, running_split
+from raftlog.core.split import Attempt, BuiltChildren, Split, replacing_split, running_split
 from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import ChildState, Division
@@ -114,7 +114,7 @@ def _begin(
     classes: Mapping[str, type[StateMachine]],
 ) -> GroupList:
     """Add the split of a state machine to the list. Raises BackupRefused."""
-    names = dict.fromkeys(map(public_name, (listed.first_name, *(group.name for group in listed.groups))))
+    names = [group.machine_name for group in listed.topology.machines]
     if name not in names:
         raise BackupRefused(f"the backup has no state machine {name!r}; it has: {', '.join(names)}")
     if listed.attached_to(name):

@@ -25,7 +25,6 @@ from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.core.split import public_name, replacing_split
 from raftlog.machine.applying.faults import NewerCommandVersion
 from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.division import NotDivisible
@@ -96,7 +95,7 @@ def coverage_of(survivors: Mapping[Path, OfflineNode], listed: GroupList) -> dic
     best, coverage = best_survivors(survivors), {}
     intact = {node.identity.node for node in survivors.values() if not node.damage}
     for group, placement in listed.placements.items():
-        if replacing_split(listed.splits, group) is not None:
+        if listed.topology.is_parent(group):
             continue
         coverage[group] = Coverage.MISSING
         if (parent := _substitute_parent(best, listed, group)) is not None:
@@ -313,20 +312,18 @@ async def salvage(
             for entry in listed.groups
             if entry.placement is None
             and entry.id in best
-            and not (replacing_split(listed.splits, entry.id) or _has_keys(*best[entry.id]))
+            and not (listed.topology.is_parent(entry.id) or _has_keys(*best[entry.id]))
         }
         from_earlier = set() if earlier is None else earlier.groups_ahead(survivors)
         if earlier is not None:
             from_earlier &= {state.group for state in earlier.contents.groups if state.fits(listed)}
+        given_up = {group.id for name in accept_loss for group in listed.topology.storing(name)}
         if lost := [
             entry.name
             for entry in listed.groups
             if coverage.get(entry.id) in (Coverage.OUTDATED, Coverage.MISSING)
-            and not (
-                entry.id in from_earlier
-                or entry.name in accept_loss
-                or public_name(entry.name) in accept_loss
-            )
+            and entry.id not in from_earlier
+            and entry.id not in given_up
         ]:
             raise CannotSalvage(
                 f"the survivors have no current replica of {', '.join(lost)}: name more directories with --with, an "
@@ -346,7 +343,7 @@ async def salvage(
             else:
                 raise CannotSalvage(f"no class was given for the state machine {listed_group.name}")
             empty_group = directory, OfflineGroup(log=initial_log(listed_group), snapshot=None)
-            if coverage.get(group) is Coverage.MISSING or replacing_split(listed.splits, group):
+            if coverage.get(group) is Coverage.MISSING or listed.topology.is_parent(group):
                 await write(*empty_group, make)
             elif (parent := _substitute_parent(best, listed, group)) is not None:
                 await write(*parent, make, listed_group)

@@ -17,15 +17,15 @@ from raftlog.util.text import describe_error
 
 def required_entry(listed: GroupList, group: GroupId) -> EntryId:
     """Return the entry that a group's state must include to fit the list: its own seal, or else its parent's seal."""
-    if (split := replacing_split(listed.splits, group)) is not None:
-        return split.seals[group - split.first_parent]
+    if (seal := listed.topology.seal_of(group)) is not None:
+        return seal
     entry = listed.find(group)
     return NOTHING if entry is None or entry.birth is None else entry.birth.seal
 
 
 def has_lost_keys(listed: GroupList, group: GroupId, seal: Seal | None) -> bool:
     """Return whether a group has released its state to children that the list lacks."""
-    return seal is not None and seal.is_released and replacing_split(listed.splits, group) is None
+    return seal is not None and seal.is_released and not listed.topology.is_parent(group)
 
 
 def fit_to_list(applier: Applier, listed: GroupList, time: Micros) -> None:

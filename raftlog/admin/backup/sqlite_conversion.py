@@ -2,7 +2,7 @@
 
 import os
 import sqlite3
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -20,13 +20,14 @@ from raftlog.admin.backup.writer import (
     write_state,
 )
 from raftlog.core.entry import EntryKind, create_entry
-from raftlog.core.group_list import NO_GROUPS, without_shard
+from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.core.topology import Topology
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.naming import machine_names
+from raftlog.machine.naming import stored_topology
 from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader
 from raftlog.sqlite.machine import SqlMachine
 from raftlog.storage.local_disk import sync_directory
@@ -53,23 +54,23 @@ def export_database(backup: Path, file: Path, machine: str = "") -> int:
         BackupDamaged: the backup is corrupt.
         CannotWrite: the SQLite file exists, or cannot be written.
     """
-    names: dict[GroupId, str] = {}
+    topology, chosen = Topology(), dict[GroupId, str]()
     databases: list[str] = []
-    kind = ""
     with backup.open("rb") as source, _new_file(file) as target:
         for manifest, parts in BackupReader(source, str(backup)).groups():
             try:
                 stream = StreamReader(parts)
                 head = stream.head()
-                kind = head.machines[-1][0]
-                names = names or machine_names(head.groups or NO_GROUPS, kind)
-                name = names.get(manifest.group)
-                if (
-                    name
-                    and machine.lower() in ("", name, without_shard(name))
-                    and (database := _database(stream)) is not None
-                ):
-                    databases.append(name)
+                if not topology.groups:  # group 0 comes first
+                    topology = stored_topology(head.groups or NO_GROUPS, head.machines[-1][0])
+                    groups = (
+                        topology.logs(machine)
+                        if machine
+                        else [each for each in topology.groups if each.serves]
+                    )
+                    chosen = {group.id: group.name for group in groups}
+                if manifest.group in chosen and (database := _database(stream)) is not None:
+                    databases.append(chosen[manifest.group])
                     if len(databases) == 1:
                         target.writelines(database)
                         stream.end()
@@ -78,7 +79,7 @@ def export_database(backup: Path, file: Path, machine: str = "") -> int:
             for _ in parts:
                 pass
         if len(databases) != 1:
-            raise BackupRefused(_why_not_exported(backup, machine, names.values(), databases, kind))
+            raise BackupRefused(_why_not_exported(backup, machine, topology, databases))
         return target.tell()
 
 
@@ -95,15 +96,15 @@ def _database(stream: StreamReader) -> Iterator[bytes] | None:
     return _prepend(first, chunks) if first.startswith(_MAGIC) else None
 
 
-def _why_not_exported(
-    backup: Path, machine: str, names: Collection[str], databases: Sequence[str], kind: str
-) -> str:
-    """Explain why a backup does not have exactly one database to export. `kind` is the last state machine's class."""
+def _why_not_exported(backup: Path, machine: str, topology: Topology, databases: Sequence[str]) -> str:
+    """Explain why a backup does not have exactly one database to export."""
     if databases:
         return f"{backup} has several databases: name one of {', '.join(databases)} with --machine"
-    if machine and machine.lower() not in (*names, *map(without_shard, names)):
+    names = [group.name for group in topology.groups if group.serves]
+    if machine and not topology.named(machine):
         return f"{backup} has no state machine {machine!r}; it has: {', '.join(names)}"
     if len(names) == 1:
+        kind = topology.groups[0].class_name
         return f"{backup} is a backup of the state machine {kind}, which keeps no SQLite database"
     return f"{backup} has no SQLite database in {machine or ', '.join(names)}"
 

@@ -4,11 +4,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.codec import SPLIT_STATUS, is_attached, read_member, read_placement, read_versions
+from raftlog.admin.codec import SPLIT_STATUS, read_member, read_placement, read_versions
 from raftlog.admin.values import SplitStatus
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
-from raftlog.core.split import public_name
+from raftlog.core.topology import Topology
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.aliases import former_keywords
 from raftlog.util.picklable_error import Portable
@@ -85,6 +85,7 @@ class MembersView:
         group = next((replica for replica in status.groups if replica.group == of_group), None)
         if group is None or group.role != "leader":
             return None
+        topology = Topology.of_status(status.machines)
         return cls(
             address=address,
             cluster=ClusterId(status.cluster_id),
@@ -106,12 +107,12 @@ class MembersView:
             further=tuple(
                 FurtherMachine(
                     group=GroupId(machine.group),
-                    name=public_name(machine.name),
+                    name=topology[machine.group].machine_name,
                     machine=machine.machine,
                     spec=machine.spec,
                     version=versions.get(machine.group, 0),
                     is_first=machine.is_first,
-                    is_attached=is_attached(machine),
+                    is_attached=topology[machine.group].is_attached,
                 )
                 for machine in status.machines[1:]
             ),

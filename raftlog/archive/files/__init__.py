@@ -4,6 +4,5 @@
 - `store`: the storage backends, a directory or a bucket.
 - `archive_files`: reads and writes files, with compression, `encryption` and verification.
 - `verifier`: decides without a key whether a file may be relied on.
-- `lineage`: the parents, children and names that splits have given groups.
 - `catalog`: works out from file names which moments can be restored, and from which files.
 """

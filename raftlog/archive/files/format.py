@@ -38,10 +38,10 @@ import xxhash
 
 from raftlog.core.digests import Origin
 from raftlog.core.entry import CommandId, Entry
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import ClusterId, GroupId, Index, Micros
 from raftlog.core.membership import Membership
-from raftlog.core.split import Split, public_name
+from raftlog.core.split import Split
+from raftlog.core.topology import GroupName
 
 FORMAT: Final = 1
 PLACED_FORMAT: Final = 2
@@ -233,8 +233,8 @@ class ForgottenRange(NamedTuple):
     def applies_to(self, name: str) -> bool:
         """Return whether this range applies to the state machine or shard with this name."""
         # A split renames `carts.3` to `carts~4.3`.
-        machine = public_name(name)
-        return self.machine in ("", machine, machine + name.removeprefix(without_shard(name)))
+        parts = GroupName.parse(name)
+        return self.machine in ("", parts.machine_name, parts.public)
 
     def leaves_out(self, name: str) -> bool:
         """Return whether this range names a state machine or shard, and has no end."""

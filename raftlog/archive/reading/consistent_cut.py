@@ -12,18 +12,17 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from functools import cached_property, partial
 from typing import Any, TypeVar
 
-from raftlog.admin.backup.checkpoints import attached_groups, uncut_warning
+from raftlog.admin.backup.checkpoints import uncut_warning
 from raftlog.admin.backup.splits import required_entry
 from raftlog.archive.errors import ArchiveError, NotArchived
-from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.moments import LATEST, Moment, time_text
 from raftlog.archive.reading.attached_cut import AttachedState, locate_attached, locate_home
 from raftlog.archive.reading.bisection import Bisection
 from raftlog.archive.reading.history import MAX_SKEW, History, MachineHistory
 from raftlog.archive.reading.past import Past
-from raftlog.core.group_list import GroupList, ListedGroup, shard_name
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros
-from raftlog.core.split import public_name, replacing_split
+from raftlog.core.topology import machine_name_in, shard_name
 from raftlog.machine.event import Position
 from raftlog.machine.protocols import HasAttachedGroups
 
@@ -112,7 +111,9 @@ class ConsistentCut:
     def name_of(self, machine: MachineHistory) -> str:
         """Return the name that a group had at the cut. A later split may have changed that name."""
         return (
-            (self.listed.name_of(machine.group) or machine.machine_name) if machine.is_split else machine.name
+            (self.listed.name_of(machine.group) or machine.machine_name)
+            if machine.place.is_split
+            else machine.name
         )
 
     def state_of(self, group: GroupId) -> Past[Any]:
@@ -143,7 +144,7 @@ class ConsistentCut:
         Each log is replayed alone, so an attached group still follows a decision that was taken out of its home.
         """
         for group, states in self._attached.items():
-            attached = attached_groups(self.listed, group)
+            attached = self.listed.topology.attached_to(group)
             if group not in self.pasts or not any(each in groups for each in (group, *attached.values())):
                 continue
             home, name = self.pasts[group], self.listed.name_of(group)
@@ -168,7 +169,7 @@ class ConsistentCut:
         undone = {self.name_of(past.history) for group, past in self.pasts.items() if group in groups}
         # A link keeps the name that its source had before any split.
         for split in self.listed.splits:
-            if any(public_name(name) == split.name for name in undone):
+            if any(machine_name_in(name) == split.name for name in undone):
                 undone |= {split.name, *(shard_name(split.name, shard) for shard in range(split.old_shards))}
         for name, past in self._by_name.items():
             if undone and (hook := getattr(type(past.state), "after_undo", "")):
@@ -198,7 +199,7 @@ class ConsistentCut:
             position = min(position, machine.end)
         self._starts[machine.group] = position
         past = self.open_at(machine, position)
-        if machine.is_shard and machine.group != self._anchor and not _has_hooks(past.machine_class):
+        if machine.place.is_numbered and machine.group != self._anchor and not _has_hooks(past.machine_class):
             self.unopened[machine.group] = machine, position
         else:
             self.pasts[machine.group] = past.__enter__()
@@ -216,7 +217,7 @@ class ConsistentCut:
                 )
         for group in after.groups:
             known = before.find(group.id) or self._history.machines.get(group.id)
-            if known is not None and public_name(known.name) != public_name(group.name):
+            if known is not None and machine_name_in(known.name) != machine_name_in(group.name):
                 raise ArchiveError(
                     f"without these commands, {group.name} would get the log of {known.name}: restore a moment "
                     "before them, or restore with them and use `raftlog machine add` or `remove` afterwards"
@@ -230,7 +231,7 @@ class ConsistentCut:
     def _follow_list(self) -> None:
         """Open the state machines that group 0 currently lists, and close all others."""
         listed = self.pasts[META_GROUP].applier.group_list
-        self.replaced = [group for group in listed.groups if replacing_split(listed.splits, group.id)]
+        self.replaced = [group for group in listed.groups if listed.topology.is_parent(group.id)]
         serving = {META_GROUP, *(group.id for group in listed.groups)} - {group.id for group in self.replaced}
         for group in [group for group in self.pasts if group not in serving]:
             self.pasts.pop(group).close()
@@ -255,7 +256,8 @@ class ConsistentCut:
             elif is_left_out or (is_new and self._moment == LATEST):
                 if listed_group.shards and not is_left_out:
                     self._history.warn_once(
-                        f"{listed_group.machine_name} is incomplete: shards that have no archived snapshot begin empty"
+                        f"{machine_name_in(listed_group.name)} is incomplete: shards that have no archived snapshot "
+                        "begin empty"
                     )
                 self.empty.append(listed_group)
             elif is_new and listed_group.birth is None and self._latest_list.was_removed(listed_group.id):
@@ -276,7 +278,7 @@ class ConsistentCut:
             if group in self.pasts and isinstance(self.pasts[group].state, HasAttachedGroups):
                 if states := self._match_home(group):
                     self._attached[group] = states
-                if self._anchor in attached_groups(self.listed, group).values():
+                if self._anchor in self.listed.topology.attached_to(group).values():
                     self._fixed.add(group)
 
     def _match_home(self, group: GroupId) -> list[AttachedState]:
@@ -309,7 +311,7 @@ class ConsistentCut:
                 return states
 
     def _locate_attached(self, home: Past[Any]) -> Iterator[AttachedState]:
-        attached = attached_groups(self.listed, home.history.group)
+        attached = self.listed.topology.attached_to(home.history.group)
         for number in sorted({*attached, *home.state.attached_numbers()}):
             if (group := attached.get(number)) is None:
                 yield AttachedState(number, is_listed=False)
@@ -363,7 +365,7 @@ class ConsistentCut:
 
     def _archived_ancestor(self, child: ListedGroup) -> MachineHistory | None:
         # Group 0's entries may be ahead of the splits in the archive's mark.
-        ancestors = map(self._history.machines.get, Lineage(self.listed.splits).ancestors(child.id))
+        ancestors = map(self._history.machines.get, self.listed.topology.ancestors(child.id))
         return next(
             (machine for machine in ancestors if machine is not None and machine.catalog.snapshots), None
         )

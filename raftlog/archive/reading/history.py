@@ -23,13 +23,11 @@ from raftlog.archive.files.format import (
     SnapshotInfo,
     folder,
 )
-from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.moments import LATEST, CommandRef, Moment, time_text
 from raftlog.core.deployment import Code, Switch, record_in
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
-from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.core.split import is_layout_name, public_name
+from raftlog.core.topology import Group, GroupName, GroupRole, Topology, machine_name_in
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from raftlog.machine.event import Position
 from raftlog.machine.naming import default_name
@@ -65,8 +63,7 @@ class History:
             on_note(f"{error}; the end of the archive is taken from its entries alone")
             self.mark = Mark()
         self.forgotten = files.forgotten()
-        self.lineage = Lineage(self.mark.splits)
-        serving = self.lineage.names.keys() - self.lineage.seals.keys()
+        serving = [group.id for group in Topology.of_archive(self.mark.splits).groups if group.serves]
         names: dict[GroupId, list[str]] = {group: [] for group in (*self.mark.groups, *serving)}
         for name in files.names("groups/"):
             if len(parts := name.split("/")) == 4 and parts[1].isdecimal():
@@ -87,31 +84,21 @@ class History:
             )
             for group in sorted(names)
         }
+        self.topology = Topology.of_archive(
+            self.mark.splits,
+            {group: machine.recorded_name for group, machine in self.machines.items()},
+            lambda group: self.machines[group].recorded_shards,
+        )
         # A listing that races with a merge may miss both the old files and the new file, so list again.
         for machine in self.machines.values():
             if not all(machine.hole_reason(*hole) for hole in machine.catalog.holes()):
                 machine.catalog = GroupCatalog.load(
                     files, machine.group, machine.catalog.mark, self.mark.damaged
                 )
-        self._add_missing_shards()
-
-    def _add_missing_shards(self) -> None:
-        """Add an empty history for each shard that no file names, so that the other shards are not taken for all."""
-        complete: set[GroupId] = set()
-        for machine in list(self.machines.values()):
-            if (
-                machine.is_shard
-                and not machine.is_split
-                and machine.first_group not in complete
-                and machine.shards
-            ):
-                complete.add(machine.first_group)
-                for shard in range(machine.shards):
-                    group = GroupId(machine.first_group + shard)
-                    empty = MachineHistory(self, GroupCatalog(group, GroupMark(), []))
-                    self.machines.setdefault(group, empty).name = shard_name(
-                        without_shard(machine.name), shard
-                    )
+        # A shard that no file names gets an empty history, so that the other shards are not taken for all.
+        for place in self.topology.groups:
+            if place.serves and place.id not in self.machines:
+                self.machines[place.id] = MachineHistory(self, GroupCatalog(place.id, GroupMark(), []))
         self.machines = dict(sorted(self.machines.items()))
 
     def warn_once(self, text: str) -> None:
@@ -129,8 +116,8 @@ class History:
 
     def _shards_by_name(self, moment: Moment) -> dict[str, list["MachineHistory"]]:
         by_name: dict[str, list[MachineHistory]] = {}
-        first_group = attrgetter("first_group")
-        for _, members in groupby(sorted(self.machines.values(), key=first_group), key=first_group):
+        root = attrgetter("place.root")
+        for _, members in groupby(sorted(self.machines.values(), key=root), key=root):
             shards = list(members)
             earlier = by_name.get(shards[0].machine_name, ())
             if moment.time is None or all(
@@ -148,9 +135,9 @@ class History:
     def choose_name(self, moment: Moment, name: str = "", kind: str = "") -> str:
         """Return the name of the state machine that `choose_shards` selects, or of the shard if `name` is a shard."""
         first = self.choose_shards(moment, name, kind)[0]
-        if name == public_name(name):
+        if GroupName.parse(name).is_whole:
             return first.machine_name
-        return name.strip().lower() if first.is_split else first.name
+        return name.strip().lower() if first.place.is_split else first.name
 
     def choose_shards(self, moment: Moment, name: str = "", kind: str = "") -> list["MachineHistory"]:
         """Select a state machine by name, by class name (`kind`), or by the moment's command, and return its shards.
@@ -163,25 +150,23 @@ class History:
         """
         if not (name or kind) and moment.command is not None:
             name = self.resolve(moment.command).machine
-        by_name = self._shards_by_name(moment)
-        attached = [
-            shard for shard in by_name.get(public_name(name.strip().lower()), ()) if shard.is_attached
-        ]
-        if attached and name != public_name(name):
+        by_name, parts = self._shards_by_name(moment), GroupName.parse(name.strip().lower())
+        attached = [shard for shard in by_name.get(parts.machine_name, ()) if shard.place.is_attached]
+        if attached and not parts.is_whole:
             return [_choose_attached(attached, name, kind)]
         by_name = {
-            key: [shard for shard in shards if not shard.is_attached] for key, shards in by_name.items()
+            key: [shard for shard in shards if not shard.place.is_attached] for key, shards in by_name.items()
         }
         # Only a shard with a snapshot knows the class.
         machines = [
             max(shards, key=lambda shard: (bool(shard.catalog.snapshots), shard.end is None))
             for shards in by_name.values()
         ]
-        shards = by_name[self._choose_among(machines, moment, public_name(name), kind).machine_name]
-        if name == public_name(name):
+        shards = by_name[self._choose_among(machines, moment, machine_name_in(name), kind).machine_name]
+        if parts.is_whole:
             return self._serving(shards, moment)
         if named := [shard for shard in shards if shard.has_name(name.strip().lower())]:
-            return named if is_layout_name(name) else self._serving(named, moment) or named
+            return named if parts.layout_suffix else self._serving(named, moment) or named
         shards = [shard for shard in shards if shard.end is None]
         known = " to ".join(dict.fromkeys((shards[0].name, shards[-1].name)))
         raise NotArchived(f"the archive has no shard {name!r}; it has {known}")
@@ -192,13 +177,13 @@ class History:
         serving = {
             next((parent for parent in reversed(shard.ancestors) if not is_replaced(parent)), shard)
             for shard in shards
-            if shard.end is None
+            if shard.end is None and shard.place.role is not GroupRole.FUTURE_CHILD
         }
         return sorted(serving, key=attrgetter("shard"))
 
     def _is_replaced(self, parent: "MachineHistory", moment: Moment) -> bool:
         """Return whether a parent had been sealed for its children by a moment."""
-        seal = self.lineage.seals[parent.group]
+        seal = parent.sealed_at
         heirs = [machine for machine in self.machines.values() if parent in machine.ancestors]
         if (command := moment.command) is not None and (
             command.machine == parent.machine_name
@@ -216,22 +201,20 @@ class History:
 
     def resolve(self, command: CommandRef) -> CommandRef:
         """Return a command id with the newest name of its group. Ids that were noted before a split stay valid."""
-        lineage, name = self.lineage, command.machine
-        if not (name and lineage.splits):
+        name = command.machine
+        if not (name and self.topology.splits):
             return command
         if command not in self._commands:
             self._commands[command] = command
-            for machine in self._shards_by_name(LATEST).get(public_name(name), ()):
+            for machine in self._shards_by_name(LATEST).get(machine_name_in(name), ()):
                 # A child continues the indexes of its parent.
                 if machine.has_name(name):
-                    owners = (
-                        each for each in machine.ancestors[::-1] if command.entry <= lineage.seals[each.group]
-                    )
+                    owners = (each for each in machine.ancestors[::-1] if command.entry <= each.sealed_at)
                     self._commands[command] = command._replace(machine=next(owners, machine).name)
                 elif (
                     name == machine.machine_name
-                    and not machine.is_shard
-                    and command.entry <= lineage.seals.get(machine.group, 0)
+                    and not machine.place.is_numbered
+                    and command.entry <= machine.sealed_at
                 ):
                     self._commands[command] = command._replace(machine=machine.name)
         return self._commands[command]
@@ -308,88 +291,62 @@ class MachineHistory:
         self.catalog = catalog
         self.group = catalog.group
 
+    @property
+    def recorded_name(self) -> str:
+        """The name in the archive's files, which a split may have changed since, or `group-N` if there is none."""
+        return self.catalog.mark.name or (self._newest.name if self._newest else f"group-{self.group}")
+
+    @property
+    def recorded_shards(self) -> int:
+        """The number of shards according to the group's newest snapshot; 0 without a snapshot."""
+        return 0 if self._newest is None else self._newest.shards
+
     @cached_property
+    def place(self) -> Group:
+        """The group's role in its state machine."""
+        return self.archive.topology[self.group]
+
+    @property
     def name(self) -> str:
-        """The state machine's name, or `group-N` if the name is unknown."""
-        return (
-            self.archive.lineage.names.get(self.group)
-            or self.catalog.mark.name
-            or (self._newest.name if self._newest else f"group-{self.group}")
-        )
+        return self.place.name
 
     @property
     def machine_name(self) -> str:
-        """The state machine's name, without the number of the shard."""
-        return public_name(self.name)
-
-    @property
-    def is_shard(self) -> bool:
-        """Whether the group is a shard or an attached group."""
-        return self.name != without_shard(self.name)
-
-    @cached_property
-    def home(self) -> "MachineHistory | None":
-        """The state machine to which this group is attached, if any."""
-        if self.is_split or not self.shard or self.shards:
-            return None
-        # A group without a snapshot could also be a shard of a later state machine with the same name.
-        names = (self.machine_name, shard_name(self.machine_name, 0))
-        earlier = [
-            each for each in self.archive.machines.values() if each.group < self.group and each.name in names
-        ]
-        first = max(earlier, key=attrgetter("group"), default=None)
-        return None if first is None or first.is_shard else first
-
-    @property
-    def is_attached(self) -> bool:
-        return self.home is not None
+        return self.place.machine_name
 
     @property
     def attached(self) -> list["MachineHistory"]:
         """The groups that were ever attached to this state machine."""
-        return [] if self.is_shard else [each for each in self.archive.machines.values() if each.home is self]
+        return [self.archive.machines[id] for id in self.archive.topology.attached_to(self.group).values()]
 
     @property
-    def is_split(self) -> bool:
-        """Whether the group belongs to a state machine that has been split."""
-        return self.group in self.archive.lineage.names
+    def sealed_at(self) -> Index:
+        """The last index at which a parent had its keys; 0 for any other group."""
+        return 0 if self.place.seal is None else self.place.seal.index
 
     @property
     def end(self) -> Position | None:
         """The position after the seal, if a split has passed the group's keys to children."""
-        seal = self.archive.lineage.seals.get(self.group)
-        return None if seal is None else Position(seal + 1)
+        return None if self.place.seal is None else Position(self.sealed_at + 1)
 
     @cached_property
     def ancestors(self) -> list["MachineHistory"]:
         """The archived groups that had this group's keys before splits, nearest first."""
         machines = self.archive.machines
-        return [machines[group] for group in self.archive.lineage.ancestors(self.group) if group in machines]
+        return [machines[group] for group in self.archive.topology.ancestors(self.group) if group in machines]
 
     def has_name(self, name: str) -> bool:
-        return name in (self.name, self.archive.lineage.layout_names.get(self.group))
+        return name == self.name or (self.place.is_split and name == self.place.stable_name)
 
     def has_command(self, command: CommandRef) -> bool:
         """Return whether a command id names this group, or no group. An id without a name means the home."""
-        if self.is_attached and not command.machine:
+        if self.place.is_attached and not command.machine:
             return False
         return self.archive.resolve(command).machine in ("", self.name)
 
     @property
     def shard(self) -> int:
-        return int(self.name.partition(".")[2] or 0)
-
-    @property
-    def shards(self) -> int:
-        """The number of shards of the state machine; 0 if it is not sharded, or this shard has no snapshot."""
-        return 0 if self._newest is None else self._newest.shards
-
-    @property
-    def first_group(self) -> GroupId:
-        """The group of the state machine's first shard before any split, or of an attached group's home."""
-        if self.home is not None:
-            return self.home.group
-        return self.archive.lineage.roots.get(self.group, GroupId(self.group - self.shard))
+        return self.place.shard
 
     @property
     def served(self) -> ServedMachine:

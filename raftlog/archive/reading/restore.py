@@ -14,7 +14,6 @@ from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.splits import fit_to_list, has_lost_keys, required_entry, turn_into_child
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
 from raftlog.archive.errors import NotArchived, ReplayFailed
-from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.reading.consistent_cut import ConsistentCut
 from raftlog.archive.reading.past import Past
 from raftlog.core.entry import EntryKind, create_entry
@@ -22,7 +21,7 @@ from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.state_machine import StateMachine
@@ -84,7 +83,7 @@ def _state_of(past: Past[Any], listed: GroupList) -> _State:
 
 def _descend(ancestor: Applier, listed: GroupList, group: GroupId) -> None:
     """Reduce an ancestor's state to the keys of a group."""
-    line = [group, *Lineage(listed.splits).ancestors(group)]
+    line = [group, *listed.topology.ancestors(group)]
     try:
         for child in reversed(line[: line.index(ancestor.group)]):
             turn_into_child(ancestor, listed, child)
@@ -96,7 +95,7 @@ def _initial_state(listed: ListedGroup, classes: Sequence[type[StateMachine]]) -
     named = [candidate for candidate in classes if candidate.name == listed.machine]
     try:
         machine_class = load_listed_machine(
-            listed, dict(zip([public_name(listed.name)], named, strict=False))
+            listed, dict(zip([machine_name_in(listed.name)], named, strict=False))
         )
     except BadMachine as error:
         raise ReplayFailed(f"{listed.name} begins empty, but its class cannot be loaded: {error}") from error

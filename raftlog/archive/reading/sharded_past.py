@@ -9,6 +9,7 @@ from raftlog.archive.errors import ArchiveError
 from raftlog.archive.moments import Moment
 from raftlog.archive.reading.history import MachineHistory, name_one_shard
 from raftlog.archive.reading.past import Past
+from raftlog.core.topology import owner_of_key
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.event import Position
 from raftlog.machine.result import Refusal, Result
@@ -78,16 +79,10 @@ class ShardedPast(Past[M]):
         )
 
     def _route(self, shard_among: Callable[[int], int | None]) -> int | None:
-        """Return the position in `_shards` of a query's shard. During a split, the shards are of two layouts."""
-        layouts = self.history.archive.lineage.shards
-        places = {
-            (layouts.get(shard.group, len(self._shards)), shard.shard): at
-            for at, shard in enumerate(self._shards)
-        }
-        for count in sorted({count for count, _ in places}):
-            if (shard := shard_among(count)) is not None and (count, shard) in places:
-                return places[count, shard]
-        return None
+        """Return the position in `_shards` of a query's shard."""
+        places = [shard.place for shard in self._shards]
+        owner = owner_of_key(places, shard_among)
+        return None if owner is None else places.index(owner)
 
     def _shard(self, shard: int) -> Past[M]:
         if shard not in self.opened:

@@ -40,7 +40,6 @@ from raftlog.archive.files.format import (
     highest_mark,
     mark_name,
 )
-from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.files.verifier import ADD_CHECKSUMS
 from raftlog.archive.moments import time_text
 from raftlog.archive.writing import retention
@@ -49,7 +48,7 @@ from raftlog.archive.writing.entries import EntryArchiver
 from raftlog.archive.writing.integrity import Scrubber, check_witnesses, find_gaps, names_of, usable_files
 from raftlog.archive.writing.snapshots import SnapshotArchiver
 from raftlog.core.ids import META_GROUP, GroupId, Micros
-from raftlog.core.split import public_name
+from raftlog.core.topology import Topology, machine_name_in
 
 DAMAGED_SNAPSHOTS = "files of snapshots are damaged: `raftlog archive verify` names them"
 MARK_SECONDS = 5.0
@@ -247,14 +246,14 @@ class ActiveArchiver:
 
     async def _follow_splits(self) -> None:
         """Adopt the names that splits have given, and record new splits at once: readers need them to find keys."""
-        lineage = self._context.lineage
-        for group, name in lineage.names.items():
+        topology = self._context.topology
+        for group, name in ((each.id, each.name) for each in topology.groups):
             if group in self._inactive:
                 self._inactive[group] = replace(self._inactive[group], name=name)
             elif group in self._groups and (entries := self._groups[group].entries).name != name:
                 self._clear_errors(entries.name)
                 entries.name = name
-        if self.mark.groups and lineage.splits != self.mark.splits:
+        if self.mark.groups and topology.splits != self.mark.splits:
             await self.try_write_mark()
 
     def _unseen_groups(self) -> list[GroupId]:
@@ -291,10 +290,11 @@ class ActiveArchiver:
         index, time = next(((file.last, file.last_time) for file in catalog.entries[-1:]), (0, 0))
         is_new = self.mark.last_group is not None and group > self.mark.last_group
         since = self.mark.groups[META_GROUP].complete_until if is_new else 0
-        name = self._context.lineage.names.get(group) or await (
+        names = (each.name for each in self._context.topology.groups if each.id == group)
+        name = next(names, "") or await (
             self._name_of(group) if group in self._cluster_groups() else self._name_of_removed(catalog)
         )
-        birth = self._context.lineage.birth(group)
+        birth = self._context.topology.birth_of(group).index
         return GroupMark(
             name=name, index=index or (birth if is_new else 0), time=time, since=since, birth=birth
         )
@@ -326,7 +326,7 @@ class ActiveArchiver:
         """Return whether a group is excluded from the archive: by `--leave-out`, or forgotten with no end time."""
         has_open_ended_range = any(forgotten.leaves_out(name) for forgotten in self._context.forgotten)
         return group != META_GROUP and (
-            public_name(name) in self._context.options.leave_out
+            machine_name_in(name) in self._context.options.leave_out
             or (has_open_ended_range and self._is_forgotten_now(name))
         )
 
@@ -403,7 +403,7 @@ class ActiveArchiver:
         except ArchiveDamaged as error:
             self._context.on_event(str(error))
             self._highest_number = highest_mark(await offload(files.names, MARKS))
-        self._context.lineage = Lineage((*self.mark.splits, *self._context.lineage.splits))
+        self._context.topology = Topology.of_archive((*self.mark.splits, *self._context.topology.splits))
         if not self.mark.groups:
             folders = {name.split("/")[1] for name in await offload(files.names, "groups/")}
             self._groups_with_files = {GroupId(int(folder)) for folder in folders if folder.isdecimal()}
@@ -445,7 +445,7 @@ class ActiveArchiver:
                 identity=identity,
                 scrubbed=self._scrubber.last,
                 damaged=tuple(sorted(context.verifier.damaged)),
-                splits=context.lineage.splits,
+                splits=context.topology.splits,
             )
             # Record the highest group id only once every group up to it is in the mark.
             if groups.keys() >= {META_GROUP, *self._cluster_groups(), *self._unseen_groups()}:

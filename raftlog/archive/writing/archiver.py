@@ -21,14 +21,13 @@ from raftlog.archive.errors import ArchiveDamaged, ArchiveError, StoreFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.encryption import Keys
 from raftlog.archive.files.format import MARKS, Mark, highest_mark
-from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.files.store import DirectoryStore, Store, is_url
 from raftlog.archive.writing.active_archiver import MARK_SECONDS, ActiveArchiver
 from raftlog.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
 from raftlog.archive.writing.retention import Removal
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
-from raftlog.core.split import public_name
+from raftlog.core.topology import Topology, machine_name_in
 from raftlog.util.clock import Clock
 
 _RUNNING_SECONDS, _STANDING_BY_SECONDS = 1.0, 0.25
@@ -115,7 +114,7 @@ async def _find_cluster(
         )
     names: dict[str, int] = {}
     for machine in (machine for reply in replies for machine in reply.machines):
-        names.setdefault(public_name(machine.name), machine.group)
+        names.setdefault(machine_name_in(machine.name), machine.group)
     for name in sorted(options.leave_out):
         if name not in names:
             raise ArchiveError(
@@ -373,7 +372,10 @@ class Reporter:
             splits = (
                 replace(split, attempt=None, problem="") for split in listed.splits
             )  # marks are not encrypted
-            context.uses_splits, context.lineage = True, Lineage((*context.lineage.splits, *splits))
+            context.uses_splits, context.topology = (
+                True,
+                Topology.of_archive((*context.topology.splits, *splits)),
+            )
             context.unused_groups = frozenset(id for ids in listed.unused_ids for id in range(*ids))
         if not response.uses_placement:
             # Earlier releases send no `last_group`. Each change is an add or a remove, and each add takes the next id.

@@ -19,10 +19,10 @@ from raftlog.admin.values import (
 from raftlog.archive.errors import ArchiveError, StoreFailed
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import ForgottenRange, SnapshotInfo
-from raftlog.archive.files.lineage import Lineage
 from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.writing.retention import KeepRule, Removal
 from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.topology import Topology
 
 NODE_ERRORS = (Unreachable, Refused, NoSnapshot, BadResponse)
 """The errors after which an archiver tries another node."""
@@ -97,7 +97,8 @@ class ArchiverContext:
     """The highest group id that the cluster has given out."""
     uses_placement: bool = False
     uses_splits: bool = False
-    lineage: Lineage = field(default_factory=Lineage)
+    topology: Topology = field(default_factory=Topology)
+    """The groups of the splits that have started children."""
     """The splits that the cluster or the archive knows."""
     unused_groups: frozenset[int] = frozenset()
     """The group ids that cancelled splits had reserved."""

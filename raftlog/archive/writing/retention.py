@@ -26,7 +26,7 @@ from raftlog.archive.files.store import Store, total_size
 from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.moments import parse_micros, time_text
 from raftlog.core.ids import GroupId, Micros
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.util.units import format_duration
 
 MAX_MOMENTS = 10_000
@@ -246,7 +246,7 @@ def describe_suspension(
     ]
     if not suspended:
         return ""
-    names = dict.fromkeys(time_range.machine or public_name(name) for name, time_range in suspended)
+    names = dict.fromkeys(time_range.machine or machine_name_in(name) for name, time_range in suspended)
     last = max((time_range for _, time_range in suspended), key=lambda time_range: time_range.end)
     return (
         f"writes to {', '.join(names)} are not archived until {time_text(last.end)}, because that time is "

@@ -36,7 +36,7 @@ from raftlog.cli.invocation import Invocation, from_environment, json_option, no
 from raftlog.cli.parameters import FILE, GroupWithDefault, Seconds
 from raftlog.cli.terminal import print_note
 from raftlog.core.ids import ClusterId, Micros
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.util.clock import SystemClock
 from raftlog.util.fsync import sync_file
 from raftlog.util.timestamps import Day, time_in_words, time_text
@@ -172,7 +172,7 @@ def follow_command(
     until, forgotten = time_text(end), ArchiveFiles.open(store, keys).forgotten()
     suspension = describe_suspension(forgotten, [group.name for group in present], end)
     excluded = (group.name for group in mark.groups.values() if group.left_out and not group.ended)
-    left_out = list(dict.fromkeys(map(public_name, excluded)))
+    left_out = list(dict.fromkeys(map(machine_name_in, excluded)))
     summary = (
         f"is not complete: {suspension}" if suspension else f"has all that was acknowledged before {until}"
     )
@@ -347,7 +347,7 @@ def forget_command(
         history = archive.history
         chosen = history.choose_shards(LATEST, machine)[0] if machine else None
         name = machine and history.choose_name(LATEST, machine)
-        if chosen is not None and name != chosen.machine_name and chosen.is_split:
+        if chosen is not None and name != chosen.machine_name and chosen.place.is_split:
             raise CommandFailed(
                 f"{chosen.machine_name} has been split, so other shards had the keys of {name}: name the state machine"
             )
@@ -355,7 +355,7 @@ def forget_command(
             raise CommandFailed(
                 f"a restore of {chosen.machine_name} needs all its shards: give --until, or name the state machine"
             )
-        if chosen is not None and chosen.first_group == 0 and until is None:
+        if chosen is not None and chosen.place.root == 0 and until is None:
             raise CommandFailed(
                 f"every restore needs {chosen.machine_name}, whose log lists the other state machines: give --until"
             )

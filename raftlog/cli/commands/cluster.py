@@ -30,7 +30,6 @@ from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
 from raftlog.cli.terminal import print_error, print_note, spinner
 from raftlog.client.cluster_file import FILE, ClusterFailed
-from raftlog.core.split import public_name
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag
@@ -385,7 +384,7 @@ def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str
 def _examples(machines: Sequence[GroupView], dir_flag: str) -> Iterator[str]:
     """Yield example commands for the first state machine of each class in `_EXAMPLES`."""
     for kind, examples in _EXAMPLES.items():
-        if names := list(dict.fromkeys(public_name(view.name) for view in machines if view.machine == kind)):
+        if names := list(dict.fromkeys(view.place.machine_name for view in machines if view.machine == kind)):
             flags = dir_flag if len(names) == 1 else f"--machine {names[0]} {dir_flag}"
             yield from (example.format(flags=flags) for example in examples)
     if len(machines) > 1:

@@ -9,13 +9,14 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import StatusReply
+from raftlog.admin.group_view import group_views, select_groups
 from raftlog.admin.handlers import handler_warnings, known_handlers, unreported_groups
 from raftlog.admin.status import cluster_problem, cluster_statuses
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.client.blocking import BlockingClient
-from raftlog.core.group_list import without_shard
-from raftlog.core.split import public_name
+from raftlog.core.topology import Topology, machine_name_in
+from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.method import Method
 from raftlog.machine.outbox import HandlerStatus, Outbox
 from raftlog.machine.state_machine import OUTBOX
@@ -86,7 +87,7 @@ def remove(invocation: Invocation, name: str) -> None:
     if not named:
         _require_all_groups(unreported)
         raise CommandFailed(f"there is no handler {name!r}: see `raftlog handlers list`")
-    if len(machines := sorted({public_name(each.machine) for each in named})) > 1:
+    if len(machines := sorted({machine_name_in(each.machine) for each in named})) > 1:
         raise CommandFailed(f"{' and '.join(machines)} have a handler {name}: choose with --machine")
     dropped = (
         _call_each(invocation, named, Outbox.remove, name)
@@ -123,15 +124,12 @@ def _statuses(invocation: Invocation) -> tuple[list[HandlerStatus], list[str]]:
     replies = [answer for answer in answers.values() if isinstance(answer, StatusReply)]
     if not replies:
         raise CommandFailed(cluster_problem(answers) or "no node responds", Exit.UNREACHABLE)
-    names = {each.name for reply in replies for each in reply.machines}
-    if name and name not in {*names, *map(without_shard, names)}:
-        raise CommandFailed(f"there is no state machine {name!r}: see `raftlog machine list`")
-
-    def is_selected(group: str) -> bool:
-        return name in ("", None, group, without_shard(group), public_name(group))
-
-    statuses = [each for each in known_handlers(replies) if is_selected(each.machine)]
-    return statuses, list(filter(is_selected, unreported_groups(replies)))
+    try:
+        names = {view.name for view in select_groups(group_views(replies), name or None, Topology.serving)}
+    except NoSuchMachine as error:
+        raise CommandFailed(str(error)) from None
+    statuses = [each for each in known_handlers(replies) if each.machine in names]
+    return statuses, [group for group in unreported_groups(replies) if group in names]
 
 
 def _require_all_groups(unreported: Sequence[str]) -> None:

@@ -14,6 +14,7 @@ from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.local_nodes import LocalNodes, directory_option
 from raftlog.cli.terminal import spinner
+from raftlog.core.topology import GroupRole
 
 
 @click.command("kill")
@@ -63,7 +64,7 @@ async def _kill(invocation: Invocation, name: str, directory: Path, machine: str
 
 def _leader(answers: NodeStatuses, machine: str | None) -> StatusReply | None:
     first, *others = select_groups(group_views(answers.values()), machine)
-    if machine and any(view.listed.shards for view in others):
+    if machine and others and first.place.role is not GroupRole.HOME:
         raise click.UsageError(
             f"each shard of {machine} has its own leader: name one, as in --machine {first.name}"
         )

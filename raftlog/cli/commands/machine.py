@@ -20,7 +20,8 @@ from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.output import show
 from raftlog.cli.parameters import TIMEOUT, Seconds
 from raftlog.cli.terminal import print_note, progress, spinner
-from raftlog.core.group_list import MAX_SHARDS, shard_name
+from raftlog.core.group_list import MAX_SHARDS
+from raftlog.core.topology import shard_name
 from raftlog.machine.naming import MachineFlag
 from raftlog.util.text import printable
 from raftlog.util.units import format_duration, format_size

@@ -1,7 +1,8 @@
 """`raftlog placement`: shows and controls which nodes store the replicas of placed state machines."""
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 import click
 from msgspec import to_builtins
@@ -12,8 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Operator
-from raftlog.admin.codec import is_attached
-from raftlog.admin.group_view import GroupView, group_views
+from raftlog.admin.group_view import GroupView, group_views, select_groups
 from raftlog.admin.members import Members, placement
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses, known_placement
@@ -22,9 +22,8 @@ from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import TIMEOUT, GroupWithDefault, Seconds, SizeType
 from raftlog.cli.placement_progress import MoveProgress
 from raftlog.cli.terminal import progress
-from raftlog.core.group_list import without_shard
 from raftlog.core.placement import PlacementChange
-from raftlog.core.split import public_name
+from raftlog.core.topology import Group, Topology, owner_of_key
 from raftlog.machine.shard_key import shard_of_key
 from raftlog.node.placement.status import MoveStatus, PlacementStatus
 from raftlog.util.text import printable
@@ -77,12 +76,11 @@ def plan(invocation: Invocation, wait: float | None) -> None:
 def explain(invocation: Invocation, name: str) -> None:
     """Show the replicas of one shard or placed state machine, and why its moves wait."""
     answers = invocation.run(cluster_statuses)
-    name = name.strip().lower()
-    views = _placed_groups(answers, without_shard(name))
-    if (view := next((view for view in views if view.name == name), None)) is None:
-        views = [view for view in views if without_shard(view.name) == without_shard(name)] or views
-        names = views[0].name if len(views) == 1 else f"one of {views[0].name} to {views[-1].name}"
-        raise CommandFailed(f"{name!r} is not the name of one replicated group: name {names}")
+    view, *others = _placed_groups(answers, _group_name(name), Topology.logs)
+    if others:
+        raise CommandFailed(
+            f"{name!r} is not the name of one replicated group: name one of {view.name} to {others[-1].name}"
+        )
     _report_group(invocation, answers, view)
 
 
@@ -96,21 +94,19 @@ def locate(invocation: Invocation, key: str, machine: str | None) -> None:
     Write an integer in decimal, and a UUID in lower case with hyphens.
     """
     answers = invocation.run(cluster_statuses)
-    views = _placed_groups(answers, None if machine is None else machine.strip().lower())
-    views = [view for view in views if not view.listed.retired] or views
+    views = [view for view in _placed_groups(answers, machine, Topology.serving) if view.place.serves]
     if machine is None:
         views = [view for view in views if view.listed.shards] or views
-    if len(names := sorted({public_name(view.name) for view in views})) > 1:
+    if len(names := sorted({view.place.machine_name for view in views})) > 1:
         raise CommandFailed(f"name the state machine with --machine: one of {', '.join(names)}")
-    if is_attached(views[0].listed):
+    if views[0].place.is_attached:
         raise CommandFailed(
             f"{names[0]} has attached groups, which keys do not select: see `raftlog placement explain {views[0].name}`"
         )
-    # During a split, the groups differ in their number of shards.
-    for view in views:
-        if view.listed.shard == shard_of_key(os.fsencode(key), view.listed.shards or 1):
-            return _report_group(invocation, answers, view)
-    raise CommandFailed(f"no shard of {machine} has this key: use --machine {names[0]}")
+    owner = owner_of_key((view.place for view in views), partial(shard_of_key, os.fsencode(key)))
+    if owner is None:
+        raise CommandFailed(f"the key is not in {machine}: use --machine {names[0]}")
+    _report_group(invocation, answers, next(view for view in views if view.group == owner.id))
 
 
 @command.command("move")
@@ -282,16 +278,16 @@ def _group_name(name: str) -> str:
     return name.strip().lower()
 
 
-def _placed_groups(answers: NodeStatuses, machine: str | None) -> list[GroupView]:
+def _placed_groups(
+    answers: NodeStatuses, machine: str | None, select: Callable[[Topology, str], list[Group]]
+) -> list[GroupView]:
     """Return the groups of a placed state machine, or of all of them. Raises CommandFailed if there is none."""
     if not (views := group_views(answers.values())):
         raise CommandFailed(cluster_problem(answers) or "no node runs a state machine")
     placed = [view for view in views if view.listed.replicas]
-    if chosen := [
-        view for view in placed if machine in (None, without_shard(view.name), public_name(view.name))
-    ]:
+    if chosen := [view for view in select_groups(views, machine, select) if view.listed.replicas]:
         return chosen
-    names = ", ".join(dict.fromkeys(public_name(view.name) for view in placed))
+    names = ", ".join(dict.fromkeys(view.place.machine_name for view in placed))
     raise CommandFailed(
         f"the cluster has no placed state machine{'' if machine is None else f' {machine!r}'}; those that were added "
         f"with --replicas or --shards are: {names or 'none'}"

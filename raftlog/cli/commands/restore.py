@@ -35,7 +35,7 @@ from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.client.cluster_file import FILE as CLUSTER_FILE
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.group_list import GroupList
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.machine.state_machine import StateMachine
 from raftlog.storage import DirectoryIdentity, LocalDisk
@@ -201,7 +201,7 @@ def _from_archive(
     options["classes"] += machine
     with _scratch_file(target) as file:
         machines = _write_moment(place, file, at, without, **options)
-        first = msgspec.structs.replace(machines[0], name=public_name(machines[0].name))
+        first = msgspec.structs.replace(machines[0], name=machine_name_in(machines[0].name))
         is_named = first.name != default_name(first.spec.rpartition(":")[2])
         value, lines = make_nodes(file, machine or (str(MachineFlag(first.name * is_named, first.spec)),))
     value |= {"file": place, "moment": str(at), "machines": _machines_json(machines)}
@@ -344,7 +344,7 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
     )
     machines = ", ".join(
         dict.fromkeys(
-            f"{public_name(group.name)}={group.spec}"
+            f"{machine_name_in(group.name)}={group.spec}"
             for group in listed.groups
             if not (group.is_first or group.is_attached)
         )

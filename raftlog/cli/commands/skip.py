@@ -1,7 +1,7 @@
 """`raftlog skip`: marks a command that no node can apply as skipped, in a stopped node's data directory."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 import click
@@ -11,10 +11,10 @@ from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.parameters import EXISTING_DIRECTORY
 from raftlog.cli.stopped_node import stopped_member
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
-from raftlog.core.group_list import without_shard
 from raftlog.core.ids import EntryId, GroupId, Index
+from raftlog.core.topology import Topology
 from raftlog.machine.event import Position
-from raftlog.machine.naming import machine_names
+from raftlog.machine.naming import stored_topology
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay.file_readers import UnusableFile, read_entries
 from raftlog.storage import DirectoryIdentity, LocalDisk, LogDamaged
@@ -63,18 +63,18 @@ async def _skip(
     """
     async with stopped_member(directory, read_only=not place) as (disk, identity):
         examined = await examine(disk, identity)
-        names = machine_names(examined.listed, identity.machine)
+        topology = stored_topology(examined.listed, identity.machine)
         skipped = {
             group: command_ids
             for group, command_ids in (await load_all_skipped(disk)).items()
             if group in examined.groups
         }
-        selected = _select_groups(names, machine, only_one=bool(place))
+        selected = _select_groups(topology, machine, only_one=bool(place))
         group = selected[0]
         if place:
             if not examined.listed.is_on(group, identity.node):
                 raise CommandFailed(
-                    f"{directory} has no replica of {names[group]}, and need not skip; nothing was changed"
+                    f"{directory} has no replica of {topology[group].name}, and need not skip; nothing was changed"
                 )
             if group not in examined.groups:
                 raise CommandFailed(f"{directory} has no entry of {machine} yet; nothing was changed")
@@ -92,7 +92,11 @@ async def _skip(
                 "term": command_id.entry.term,
                 "method": _method_name(directory, examined.groups[skipped_group], command_id),
             }
-            | ({"machine": names[skipped_group], "group": skipped_group} if examined.listed.changes else {})
+            | (
+                {"machine": topology[skipped_group].name, "group": skipped_group}
+                if examined.listed.changes
+                else {}
+            )
             for skipped_group, commands in skipped.items()
             if place or not machine or skipped_group in selected
             for command_id in commands
@@ -100,23 +104,24 @@ async def _skip(
         return rows, examined.listed.placement_of(group) is not None
 
 
-def _select_groups(names: Mapping[GroupId, str], machine: str, *, only_one: bool) -> list[GroupId]:
+def _select_groups(topology: Topology, machine: str, *, only_one: bool) -> list[GroupId]:
     """Return the groups of the named state machine or shard, or all groups without a name.
 
     A change needs `only_one`, because entry numbers repeat across logs and a wrongly skipped command is lost.
     """
-    matches = [group for group, name in names.items() if machine.lower() in ("", name, without_shard(name))]
-    if only_one:  # the name of a home also matches its attached groups
-        matches = [group for group in matches if names[group] == machine.lower()] or matches
-    if only_one and machine and len(matches) > 1:
+    select = topology.named if only_one else topology.storing
+    if not (groups := select(machine) if machine else topology.groups):
+        raise click.UsageError(topology.why_unknown(machine))
+    if only_one and len(groups) > 1:
+        if machine:
+            raise click.UsageError(
+                f"each shard of {machine} has its own log: name one, as in --machine {groups[0].name}"
+            )
+        choices = ", ".join(f"{group.name} (group {group.id})" for group in groups)
         raise click.UsageError(
-            f"each shard of {machine} has its own log: name one, as in --machine {names[matches[0]]}"
+            f"the cluster has several state machines: name one of {choices} with --machine"
         )
-    if not matches or (only_one and len(matches) > 1):
-        problem = "several state machines" if matches else f"no state machine {machine!r}"
-        choices = ", ".join(f"{name} (group {group})" for group, name in names.items())
-        raise click.UsageError(f"the cluster has {problem}: name one of {choices} with --machine")
-    return matches
+    return [group.id for group in groups]
 
 
 def _find_command(directory: Path, log: GroupLog, place: str, snapshot: Index) -> CommandId:

@@ -1,7 +1,6 @@
 """`raftlog timers`: lists pending timers, and resumes the timers of a restored cluster."""
 
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable
 from typing import Final, TypeVar
 
 import click
@@ -14,9 +13,7 @@ from raftlog.cli.machine_choice import choose_machine, read_directory
 from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
-from raftlog.core.split import replacing_split
 from raftlog.machine.call_errors import BadCommand, CallError, CallForbidden
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from raftlog.machine.state_machine import TIMERS
 from raftlog.machine.timer_table import Timers
 from raftlog.transport.client.consistency import Level
@@ -104,17 +101,12 @@ def _selected_groups(client: BlockingCalls, name: str) -> list[str]:
     """Return the names of all groups, or of the named state machine's groups. Each shard has its own timers."""
     if not name:
         directory = read_directory(client)
-        return [""] if directory is None else _serving(directory, directory.all_groups)
+        return [""] if directory is None else [each.name for each in directory.topology.groups if each.serves]
     for level in (Level.LOCAL, Level.LINEARIZABLE):  # a local read may miss a new state machine
-        if (directory := read_directory(client, level)) is not None:
-            with suppress(NoSuchMachine):
-                return _serving(directory, directory.groups_in_all_layouts(name))
+        directory = read_directory(client, level)
+        if directory is not None and (groups := directory.topology.serving(name)):
+            return [group.name for group in groups]
     return [choose_machine(client, name, "") or ""]  # explains why there is none
-
-
-def _serving(directory: MachineDirectory, groups: Iterable[ServedMachine]) -> list[str]:
-    """Return the names of the groups that have not passed their timers to children."""
-    return [each.name for each in groups if replacing_split(directory.splits, each.group) is None]
 
 
 def _date(log_time: Micros) -> str:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from raftlog.core.group_list import MAX_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import GroupId, NodeId
 from raftlog.core.placement import Placement, PlacementChange, PlacementPolicy
+from raftlog.core.topology import GroupName
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.node.placement.planner import (
     ClusterState,
@@ -64,7 +65,7 @@ def apply_change(
 
 def find_group(listed: GroupList, name: str) -> GroupId:
     """Return the placed group with this name, such as `carts.3`. Raises MachineNotChanged."""
-    groups = _groups_of(listed, name.partition(".")[0])
+    groups = _groups_of(listed, GroupName.parse(name).layout)
     for group in groups:
         if group.name == name:
             return group.id

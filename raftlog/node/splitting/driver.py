@@ -24,9 +24,9 @@ from raftlog.core.split import (
     ExampleRoute,
     ParentReport,
     Split,
-    public_name,
     running_split,
 )
+from raftlog.core.topology import GroupName, machine_name_in
 from raftlog.machine.call_errors import CallError, CallFailed
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
@@ -178,9 +178,9 @@ class SplitDriver:
             await self._cancel(listed, split, "an operator has cancelled it")
 
     def _find(self, name: str) -> ServedMachine:
-        if name != public_name(name):
+        if not GroupName.parse(name).is_whole:
             raise MachineNotChanged(
-                f"{name} is a part of a state machine: split {public_name(name)} as a whole"
+                f"{name} is a part of a state machine: split {machine_name_in(name)} as a whole"
             )
         try:
             return self._machines.directory.groups_named(name)[0]

@@ -170,7 +170,7 @@ def _has_open_seal(listed: GroupList, replica: Replica) -> bool:
     """Return whether a replica has yet to lift its seal, or to release its state."""
     if (seal := replica.applier.seal) is not None:
         return not seal.is_released
-    return bool(listed.splits) and replacing_split(listed.splits, replica.group) is not None
+    return bool(listed.splits) and listed.topology.is_parent(replica.group)
 
 
 def next_seal_change(

@@ -5,10 +5,11 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from raftlog.core.group_list import GroupList, ListedGroup, shard_name
+from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, Micros, NodeId
 from raftlog.core.placement import Placement
-from raftlog.core.split import Birth, BuiltChildren, Split, layout_name
+from raftlog.core.split import Birth, BuiltChildren, Split
+from raftlog.core.topology import layout_name, shard_name
 
 
 def begin(listed: GroupList, split: Split) -> GroupList:

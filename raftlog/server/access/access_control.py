@@ -14,7 +14,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
-from raftlog.core.split import is_layout_name, public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method
 from raftlog.machine.serialization import USER_ERRORS
@@ -105,10 +105,8 @@ class Access:
     def why_denied(self, caller: Caller, role: AccessRole, scope: Scope = CLUSTER) -> str | None:
         """Return why the caller is denied `role` for the whole of `scope`, or None if the caller has that role."""
         rights = self.rights(caller)
-        if "." in scope.machine or is_layout_name(
-            scope.machine
-        ):  # a shard has the roles of its state machine
-            scope = Scope(public_name(scope.machine), scope.part)
+        if (machine := machine_name_in(scope.machine)) != scope.machine:
+            scope = Scope(machine, scope.part)  # a shard has the roles of its state machine
         return None if rights.role(scope) >= role else self._denial_message(caller, rights, role, scope)
 
     def why_denied_within(self, caller: Caller, role: AccessRole, machine: str = "") -> str | None:
@@ -117,7 +115,7 @@ class Access:
         The role for one part, such as a topic, is enough. If `machine` is empty, so is the role for anything in the
         cluster.
         """
-        rights, machine = self.rights(caller), public_name(machine)
+        rights, machine = self.rights(caller), machine_name_in(machine)
         has_role = rights.role_within(machine) >= role
         return None if has_role else self._denial_message(caller, rights, role, Scope(machine))
 

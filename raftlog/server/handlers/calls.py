@@ -10,7 +10,7 @@ import msgspec
 
 from raftlog.core.entry import HANDLER
 from raftlog.core.ids import GroupId
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.calls import decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
@@ -100,14 +100,14 @@ class HandlerCalls:
         try:
             return (await self._dispatcher.run(request)).result
         except NoShardKey:
-            if request.machine.name != public_name(name_of(self._dispatcher.node, self._group)):
+            if request.machine.name != machine_name_in(name_of(self._dispatcher.node, self._group)):
                 raise
         shard = request.machine._replace(group=self._group, shards=0)
         return (await self._dispatcher.run(msgspec.structs.replace(request, machine=shard))).result
 
     def _machine(self, name: str, method: Method[..., ..., Any]) -> RunningMachine:
         node, own_class = self._dispatcher.node, self._handler.machine
-        machine = find_machine(node, name or public_name(name_of(node, self._group)), match_any, "")
+        machine = find_machine(node, name or machine_name_in(name_of(node, self._group)), match_any, "")
         if not name and not issubclass(machine.kind, Machine):  # simulations run the class in a wrapper
             machine = machine._replace(kind=own_class)
         if not any(vars(base).get(method.name) is method for base in machine.kind.__mro__):

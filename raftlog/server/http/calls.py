@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftlog.core.group_list import shard_name
+from raftlog.core.topology import shard_name
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import read_arguments, result_form

@@ -12,13 +12,12 @@ from raftlog.client import Compacted, SubscriptionRefused, TooManySubscribers
 from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Event, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
 from raftlog.machine.serialization import approximate_size
-from raftlog.machine.split_routing import serving_groups
 from raftlog.machine.values.type_tree import is_native
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import INDEX_HEADER
@@ -115,7 +114,7 @@ async def stream_events(
     """
 
     def check_role() -> None:
-        raise_if_denied(request[PERMIT].why_events_denied(public_name(machine.name), prefix))
+        raise_if_denied(request[PERMIT].why_events_denied(machine_name_in(machine.name), prefix))
 
     async def next_chunk(seconds: float) -> bytes:
         # A subscription waits for ever for a placed group that has no leader, and sends no keepalives then.
@@ -191,7 +190,7 @@ def _has_left_node(machine: TargetMachine) -> bool:
     """
     node = machine.dispatcher.node
     return not machine.is_placed and any(
-        map(node.redirect, serving_groups(node.machines.listed.splits, machine.running.group))
+        map(node.redirect, node.machines.listed.topology.heirs(machine.running.group))
     )
 
 

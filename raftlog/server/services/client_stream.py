@@ -18,11 +18,9 @@ import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.split import replacing_split
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.split_routing import serving_groups
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.server.access import AccessRole, Permit
@@ -175,7 +173,7 @@ class ClientStream:
         self._bytes += received.size
         if (rejection := self._checks.frame_refusal(frame, calls)) is not None:
             results = dict.fromkeys(range(calls), rejection)
-            if rejection is MISROUTED and replacing_split(self._node.machines.listed.splits, frame.group):
+            if rejection is MISROUTED and self._node.machines.listed.topology.is_parent(frame.group):
                 results |= self._checks.removed_parent_refusals(received, commands)
             self._answer(received, frame.first_call, list(results.values()))
             return
@@ -248,8 +246,8 @@ class ClientStream:
         results: Sequence[Result],
         read_position: Position | None = None,
     ) -> None:
-        splits = self._node.machines.listed.splits
-        if splits and received.routing and replacing_split(splits, received.group):
+        listed = self._node.machines.listed
+        if listed.splits and received.routing and listed.topology.is_parent(received.group):
             if any(result.kind is not Kind.OK for result in results):
                 self._checks.misrouted.add(received.group)
         if not self._presence.has_ended:
@@ -492,7 +490,7 @@ class CallChecks:
         self, received: ReceivedFrame, commands: Sequence[Command]
     ) -> dict[int, Result]:
         """Return a sealed parent's results in place of a removed parent. Only a writer's commands are decoded."""
-        child = serving_groups(self._node.machines.listed.splits, received.group)[0]
+        child = self._node.machines.listed.topology.heirs(received.group)[0]
         refused = self._dispatcher.rejections(child, AccessRole.WRITE, commands, self._permit, received.size)
         admitted = {position: call for position, call in enumerate(commands) if position not in refused}
         return sealed_rejections(self._node, received.group, received.routing, admitted)

@@ -19,7 +19,6 @@ import msgspec
 
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
-from raftlog.core.split import replacing_split
 from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
 from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.leader_view import QueryCaller
@@ -28,7 +27,7 @@ from raftlog.machine.seal import SEALED
 from raftlog.machine.sessions import NOT_RUN, PROBE
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, merge_results
-from raftlog.machine.split_routing import group_with_result, is_rejected_by_split, serving_groups
+from raftlog.machine.split_routing import group_with_result, is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
@@ -158,9 +157,9 @@ class Dispatcher:
         machine, probe = request.machine, msgspec.structs.replace(request, is_probe=True)
         call = call_in(machine.kind, request.body)
         for _ in range(_MAX_SEAL_POLLS):
-            splits = self.node.machines.listed.splits
+            topology = self.node.machines.listed.topology
             if (
-                group := group_with_result(splits, machine.group, machine.shards, call, request.body)
+                group := group_with_result(topology, machine.group, machine.shards, call, request.body)
             ) is None:
                 return None
             if not is_rejected_by_split((response := await execute(group, probe)).result):
@@ -188,11 +187,11 @@ class Dispatcher:
             return sorted(chain.from_iterable(await asyncio.gather(*runs)), key=itemgetter(0))
         (group,), machines = groups, self.node.machines
         for _ in range(_MAX_SEAL_POLLS):
-            if (splits := machines.listed.splits) and replacing_split(splits, group):
+            if machines.listed.splits and (topology := machines.listed.topology).is_parent(group):
                 children = (
-                    serving_groups(splits, group)
+                    topology.heirs(group)
                     if all_shards
-                    else groups_after_split(splits, group, request.machine, request.body, request.level)
+                    else groups_after_split(topology, group, request.machine, request.body, request.level)
                 )
                 return await self._run_in_each(children, request, execute, all_shards=all_shards)
             response = await execute(group, request)

@@ -4,16 +4,15 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import cache, partial
 from typing import Any, NamedTuple, TypeAlias
 
-from raftlog.core.group_list import shard_name, without_shard
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.split import Split, replacing_split
+from raftlog.core.topology import GroupName, Topology, shard_name
 from raftlog.machine.directory import NoSuchMachine, StableName, emits_since, event_name
 from raftlog.machine.event import Position
 from raftlog.machine.method import Method
 from raftlog.machine.ready_made import ORIGINAL, Release, added_in, oldest
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
-from raftlog.machine.split_routing import serving_group, serving_groups
+from raftlog.machine.split_routing import serving_group
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.node import Node
@@ -87,8 +86,8 @@ def is_forwarded(node: Node, group: GroupId) -> bool:
 
 def end_of_parent(node: Node, group: GroupId) -> Position | None:
     """Return the position at which a group's children continue its events, or None if no children have started."""
-    splits = node.machines.listed.splits
-    seal = split.seal_of(group) if splits and (split := replacing_split(splits, group)) else None
+    listed = node.machines.listed
+    seal = listed.topology.seal_of(group) if listed.splits else None
     return None if seal is None else Position(seal.index + 1)
 
 
@@ -125,11 +124,11 @@ def groups_of_call(
 
 
 def groups_after_split(
-    splits: Sequence[Split], parent: GroupId, machine: RunningMachine, body: bytes, level: Level | None
+    topology: Topology, parent: GroupId, machine: RunningMachine, body: bytes, level: Level | None
 ) -> Sequence[GroupId]:
     """Return the groups that run an encoded call in place of a parent. Raises like `groups_of_call`."""
-    call, children = call_in(machine.kind, body), serving_groups(splits, parent)
-    if (child := serving_group(splits, parent, call, body)) is not None:
+    call, children = call_in(machine.kind, body), topology.heirs(parent)
+    if (child := serving_group(topology.splits, parent, call, body)) is not None:
         return [child]
     if call.merge is not None and level is not None:
         return children
@@ -246,7 +245,7 @@ def _named(node: Node, name: str) -> RunningMachine:
         raise
     if (kind := node.machines.class_of(first.group)) is None:
         raise MachineNotReady(f"this node does not run the state machine {name}: ask another node")
-    if name != without_shard(name):
+    if first.shard or (first.shards and GroupName.parse(name).number_suffix):
         return RunningMachine(first.group, first.name, kind, by_name_only=True)
     return RunningMachine(
         first.group, first.machine_name, kind, first.by_name_only, first.shards, first.is_first

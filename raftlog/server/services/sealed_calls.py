@@ -13,7 +13,7 @@ from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import call_in, shard_of
-from raftlog.machine.split_routing import WAS_SPLIT, serving_groups
+from raftlog.machine.split_routing import WAS_SPLIT
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS
 from raftlog.node import Node
 from raftlog.node.remote_view import REPLICA_VIEW
@@ -52,9 +52,9 @@ def _must_fail(node: Node, group: GroupId, call: Command | Query, has_finished: 
     """
     if isinstance(call, Query):
         return False
-    machines, splits = node.machines, node.machines.listed.splits
-    kind = machines.class_of(group) or machines.class_of(serving_groups(splits, group)[0])
-    shards = next((split.old_shards for split in splits if group in split.parents), 0)
+    machines, topology = node.machines, node.machines.listed.topology
+    kind = machines.class_of(group) or machines.class_of(topology.heirs(group)[0])
+    shards = next((split.old_shards for split in topology.splits if group in split.parents), 0)
     try:
         if call.machine == SESSIONS:
             if call_in(Sessions, call.body) is Sessions.open.call:

@@ -15,7 +15,7 @@ import msgspec
 
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.split import is_layout_name, public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
@@ -387,7 +387,7 @@ class _EventSource:
         emits = self._applier.class_versions.emits
         prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
         self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
-        self.machine_name = "" if stream.permit is None else public_name(name_of(node, group))
+        self.machine_name = "" if stream.permit is None else machine_name_in(name_of(node, group))
         self.last_serving_at = stream.time()
 
     async def read(self) -> ShardEvents | None:
@@ -425,7 +425,7 @@ class _EventSource:
             return None
         if (end := end_of_parent(self._node, self.group)) is None:
             # Group 0 outlives its children, and the record of its split.
-            if self.group == META_GROUP and is_layout_name(name_of(self._node, META_GROUP)):
+            if self.group == META_GROUP and not self._node.machines.directory.topology[META_GROUP].is_public:
                 return self._refuse("the state machine was removed from the cluster", elsewhere=False)
             return None
         # A replica that lags may be at a seal that was lifted. A restored parent's last seal may precede `end`.
@@ -526,7 +526,7 @@ class _Subscriber:
 async def _relay(stream: _Stream, gateway: Forwarder, group: GroupId) -> None:
     """Pass on the leader's events in place of a standby, whose subscriber may know no other node."""
     node, link, permit = stream.node, stream.link, stream.permit
-    name, leader = public_name(name_of(node, group)), node.leader(group)
+    name, leader = machine_name_in(name_of(node, group)), node.leader(group)
     request = msgspec.structs.replace(stream.request, group=group, machine="", emitter_of=())
 
     async def pass_frames() -> None:

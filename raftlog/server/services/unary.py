@@ -12,7 +12,6 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.split import is_layout_name, public_name
 from raftlog.machine.call_errors import ArgumentsRefused, call_error
 from raftlog.machine.calls import is_query, method_named
 from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET
@@ -174,8 +173,8 @@ def _machine(node: Node, first: type[Machine] | None, request: pb.CallRequest) -
     if request.machine or not (request.group or is_for_first):
         return find_by_method(node, request.machine, request.method)
     group = GroupId(request.group)
-    if group == META_GROUP and is_layout_name(name := name_of(node, group)):
-        return find_by_method(node, public_name(name), request.method)
+    if group == META_GROUP and not (first := node.machines.directory.topology[group]).is_public:
+        return find_by_method(node, first.machine_name, request.method)
     if not (node.serves(group) or is_placed(node, group)):
         raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
     kind = first if group == META_GROUP else node.machines.class_of(group)

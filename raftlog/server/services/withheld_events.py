@@ -8,7 +8,6 @@ from raftlog.core.ids import GroupId
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.event import Emitted
 from raftlog.machine.result import Kind
-from raftlog.machine.split_routing import serving_groups
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import BATCH_BYTES
 from raftlog.node.remote_view import REPLICA_VIEW, ReplicaView, ViewRequest, withheld_among
@@ -25,10 +24,10 @@ async def visible_events(
     Raises:
         CallError: a descendant is unavailable.
     """
-    rows, splits = _without(rows, withheld_among(machine, rows)), node.machines.listed.splits
-    if not (splits and rows and hasattr(machine, "find_withheld_events")):
+    rows, listed = _without(rows, withheld_among(machine, rows)), node.machines.listed
+    if not (listed.splits and rows and hasattr(machine, "find_withheld_events")):
         return rows
-    for child in serving_groups(splits, group):
+    for child in listed.topology.heirs(group):
         if child == group:
             break
         if (

@@ -17,7 +17,7 @@ from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 
 ALL_SHARDS = ""
 """The key of a `Write` that marks every shard."""
@@ -109,7 +109,7 @@ class JournalHistory:
 def serving_groups(world: World) -> Iterator[SimGroup]:
     """Yield the groups of the journals whose children have not started."""
     for group in world.live_groups:
-        name = world.plan.machine if group.listed is None else public_name(group.listed.name)
+        name = world.plan.machine if group.listed is None else machine_name_in(group.listed.name)
         if name == NAME and group.split is None:
             yield group
 

@@ -10,7 +10,7 @@ from jepsen_like.sim.machines.registry import RECORD_GROUP
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.nemesis.split_actions import aimed_faults
 from jepsen_like.sim.node.world import World
-from raftlog.core.ids import META_GROUP, Micros
+from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.groups import MachineNotChanged
 from statemachines.topics.record_group import RecordGroup
@@ -73,7 +73,7 @@ class SpreadOperator:
         world = self._world
         attached = [group for group in world.listed.groups if group.is_attached]
         record_group = attached[log - 1] if log else self._random.choice(attached)
-        home = next((group.id for group in world.listed.groups_of(record_group.machine_name)), META_GROUP)
+        home = world.listed.topology[record_group.id].root
         group = home if fault.victims == "home-leader" else record_group.id
         leader = world.leader(group) or world.host(caller)
         match fault.how:

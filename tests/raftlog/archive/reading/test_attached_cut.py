@@ -61,7 +61,9 @@ def case(recorded, tmp_path):
 @pytest.mark.parametrize("skew", [SECOND, -SECOND])
 def test_record_groups_move_to_the_home_whatever_their_clocks_say(case, monkeypatch, skew):
     def locate(self, moment, original=MachineHistory.locate):
-        return original(self, Moment(moment.time + skew * (-1) ** self.shard) if self.is_attached else moment)
+        return original(
+            self, Moment(moment.time + skew * (-1) ** self.shard) if self.place.is_attached else moment
+        )
 
     commit = case.commands("topics", "end_transaction")[2]
     monkeypatch.setattr(MachineHistory, "locate", locate)

@@ -150,7 +150,7 @@ def test_a_restore_opens_one_shard_at_a_time(sample, tmp_path, monkeypatch):
 
     def counting_enter(past):
         opened.append(enter(past))
-        counts.append(sum(each.history.is_shard and hasattr(each, "applier") for each in opened))
+        counts.append(sum(each.history.place.is_numbered and hasattr(each, "applier") for each in opened))
         return past
 
     monkeypatch.setattr(Past, "__enter__", counting_enter)
