@@ -45,7 +45,7 @@ keep_old_paths()
 
 if TYPE_CHECKING:
     from raftlog.admin.local_cluster import LocalCluster
-    from raftlog.admin.values import RecordGroupStatus
+    from raftlog.admin.record_groups import RecordGroupStatus
     from raftlog.archive import Archive, ArchiveError, Past
     from raftlog.checks.detectors.timeout import IncompleteCheckWarning
     from raftlog.checks.determinism import CheckFailed, check_machine
@@ -138,7 +138,7 @@ if TYPE_CHECKING:
 else:  # A module is imported when one of its names is used: `raftlog --help` needs none, and a class only a few.
     _NAMES = {
         "raftlog.admin.local_cluster": "LocalCluster",
-        "raftlog.admin.values": "RecordGroupStatus",
+        "raftlog.admin.record_groups": "RecordGroupStatus",
         "raftlog.archive": "Archive ArchiveError Past",
         "raftlog.checks.detectors.timeout": "IncompleteCheckWarning",
         "raftlog.checks.determinism": "CheckFailed check_machine",

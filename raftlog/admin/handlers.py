@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 
+from raftlog.admin.figures import Figures
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.core.split import public_name
 from raftlog.machine.outbox import HandlerStatus
@@ -80,3 +81,9 @@ def _subject(status: HandlerStatus) -> str:
 
 def _events(count: int) -> str:
     return "1 event" if count == 1 else f"{count:,} events"
+
+
+HANDLERS = Figures[HandlerStatus](
+    key="handlers", collect=known_handlers, describe=describe_handlers, warn=handler_warnings
+)
+"""The metrics of handlers are among those of their groups."""

@@ -6,9 +6,10 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
+from raftlog.admin.archives import describe_archive
 from raftlog.admin.codec import ListedMachine, is_attached
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
-from raftlog.admin.status import describe_archive, known_archives
+from raftlog.admin.status import known_archives
 from raftlog.admin.values import AddedMachine
 from raftlog.core.group_list import shard_name, why_invalid_attached_count, without_shard
 from raftlog.core.ids import GroupId

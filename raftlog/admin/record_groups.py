@@ -1,10 +1,11 @@
-"""Merges the nodes' reports about the record groups of spread topics, for `raftlog status` and the console."""
+"""The figures about the record groups of spread topics, for `raftlog status`, the console and the metrics."""
 
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from raftlog.admin.values import RecordGroupStatus
+from raftlog.admin.figures import Figures, Gauges
+from raftlog.core.topology import machine_name_in
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
 from raftlog.util.text import natural_key
@@ -12,6 +13,30 @@ from raftlog.util.units import format_size
 
 MAX_WAIT_SECONDS = 10.0
 """How long a record group may lack a leader or an instruction without a warning. This covers an election."""
+
+
+class RecordGroupStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a group that stores partitions of spread topics (`raftlog docs spreading`)."""
+
+    name: str
+    leader: str | None
+    """The name of the node to which clients are sent; None if no running leader is announced."""
+    nodes: tuple[str, ...]
+    partitions: int
+    bytes: int | None
+    """The size of one replica's records; None if no replica has reported its size."""
+    undelivered: int
+    """The number of instructions that the record group has not confirmed."""
+    undelivered_seconds: float
+    """The age of the oldest of these instructions."""
+    leaderless_seconds: float
+
+    @property
+    def machine(self) -> str:
+        """The name of the state machine to which the record group is attached."""
+        return machine_name_in(self.name)
+
+
 _CODEC = StructCodec(RecordGroupStatus, pb.RecordGroupStatus)
 
 
@@ -67,3 +92,42 @@ def _merge(reports: Sequence[RecordGroupStatus]) -> RecordGroupStatus:
         leaderless_seconds=max(report.leaderless_seconds for report in reports),
         bytes=max((report.bytes for report in reports if report.bytes is not None), default=None),
     )
+
+
+RECORD_GROUPS = Figures[RecordGroupStatus](
+    key="record_groups",
+    collect=known_record_groups,
+    describe=lambda groups: map(describe_record_group, groups),
+    warn=record_group_warnings,
+    is_ready=lambda group: bool(group.leader),
+    gauges=Gauges[RecordGroupStatus](
+        labels={"name": lambda group: group.name},
+        values=(
+            (
+                "record_group_partitions",
+                "Partitions of spread topics in a record group.",
+                lambda group: group.partitions,
+            ),
+            (
+                "record_group_bytes",
+                "Bytes of records in this node's replica of a record group.",
+                lambda group: group.bytes,
+            ),
+            (
+                "record_group_undelivered",
+                "Instructions that a record group has not confirmed.",
+                lambda group: group.undelivered,
+            ),
+            (
+                "record_group_undelivered_seconds",
+                "Seconds since this node first saw a record group's oldest unconfirmed instruction.",
+                lambda group: group.undelivered_seconds,
+            ),
+            (
+                "record_group_leaderless_seconds",
+                "For how long a record group has had no announced leader.",
+                lambda group: group.leaderless_seconds,
+            ),
+        ),
+    ),
+)

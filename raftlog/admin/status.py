@@ -8,27 +8,25 @@ JSON. `raftlog status`, the console, backups and archivers use this module.
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from typing import Protocol
+from typing import Any, Protocol
 
 import msgspec
 
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
-from raftlog.admin.codec import SPLIT_STATUS, ArchiveStatus, read_placement, read_start
+from raftlog.admin.archives import ARCHIVES
+from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
 from raftlog.admin.deployments import deployment_warnings, is_standby, known_codes
+from raftlog.admin.figures import Figures
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
-from raftlog.admin.handlers import handler_warnings, known_handlers
-from raftlog.admin.record_groups import known_record_groups, record_group_warnings
-from raftlog.admin.values import SplitStatus
+from raftlog.admin.handlers import HANDLERS
+from raftlog.admin.record_groups import RECORD_GROUPS
+from raftlog.admin.split_progress import SPLITS
 from raftlog.core.ids import META_GROUP
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.text import natural_key
-from raftlog.util.timestamps import time_text
 
-MAX_ARCHIVE_LAG = 10.0
-"""An archive that lags by more seconds than this gets a warning."""
-MAX_UNCONFIRMED_SECONDS = 1800.0
-"""An archive that was last confirmed as restorable more seconds ago than this gets a warning."""
-_SHOWN_GAPS = 3
+FIGURES: Sequence[Figures[Any]] = (SPLITS, RECORD_GROUPS, ARCHIVES, HANDLERS)
+"""The kinds of rows that nodes report, in the order in which they are shown."""
 MAX_CLOCK_OFFSET = 2.0
 """Seconds by which log time may differ from a node's clock without a warning."""
 
@@ -150,21 +148,10 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
     """
     yield from _different_releases(answers)
     yield from _different_runtimes(answers)
-    for archive in known_archives(answers):
-        if (
-            archive.lag_seconds > MAX_ARCHIVE_LAG
-            or archive.trouble
-            or archive.confirmed_seconds > MAX_UNCONFIRMED_SECONDS
-        ):
-            yield describe_archive(archive)
-        yield from gap_warnings(archive)
     if (placement := known_placement(answers)) is not None:
         yield from placement.problems()
-    for split in running_splits(answers):
-        if split.problem:
-            yield f"the split of {split.name} waits: {split.problem} (`raftlog docs splitting`)"
-    yield from record_group_warnings(known_record_groups(answers.values()))
-    yield from handler_warnings(known_handlers(answers.values()))
+    for figures, rows in cluster_figures(answers):
+        yield from figures.warn(rows)
     views = group_views(answers.values())
     if views:
         yield from _wiped_members(answers, views[0])
@@ -192,51 +179,20 @@ async def settled_status(
         await asyncio.sleep(0.05)
 
 
+def cluster_figures(answers: NodeStatuses) -> list[tuple[Figures[Any], Sequence[Any]]]:
+    """Return each kind of figures with the cluster's rows."""
+    return [(figures, figures.collect(answers.values())) for figures in FIGURES]
+
+
+def known_archives(answers: NodeStatuses) -> list[ArchiveStatus]:
+    """Return the status of each archive."""
+    return list(ARCHIVES.collect(answers.values()))
+
+
 def known_placement(answers: NodeStatuses) -> PlacementStatus | None:
     """Return the newest placement status, or None if the cluster uses no placement or has no leader."""
     statuses = (read_placement(answer) for answer in answers.values() if isinstance(answer, StatusReply))
     return max(filter(None, statuses), key=lambda status: status.list_changes, default=None)
-
-
-def running_splits(answers: NodeStatuses) -> list[SplitStatus]:
-    """Return the unfinished splits, according to the node with the newest group list."""
-    replies = (answer for answer in answers.values() if isinstance(answer, StatusReply))
-    newest = max(replies, key=lambda reply: reply.list_changes, default=StatusReply())
-    return [SPLIT_STATUS.read(split) for split in newest.splits if split.state == "running"]
-
-
-def known_archives(answers: NodeStatuses) -> list[ArchiveStatus]:
-    """Return the status of each archive, from the node that reports the smallest lag."""
-    known = (
-        archive
-        for answer in answers.values()
-        if isinstance(answer, StatusReply)
-        for archive in answer.archives
-    )
-    by_id = {archive.archive: archive for archive in sorted(known, key=lambda archive: -archive.lag_seconds)}
-    return sorted(by_id.values(), key=lambda archive: archive.place)
-
-
-def describe_archive(archive: ArchiveStatus) -> str:
-    """Describe an archive's lag, its archiver, and when the archive was last confirmed as restorable."""
-    others = f" ({archive.standing_by} standing by)" if archive.standing_by else ""
-    state = f"written from {archive.host}{others}" if archive.host else "no archiver runs"
-    trouble = f": {archive.trouble}" if archive.trouble else ""
-    is_confirmed = archive.HasField("confirmed_seconds")
-    confirmed = f"confirmed {archive.confirmed_seconds:,.0f} s ago" if is_confirmed else "never confirmed"
-    return f"archive {archive.place}: {archive.lag_seconds:,.1f} s behind, {confirmed}, {state}{trouble}"
-
-
-def gap_warnings(archive: ArchiveStatus) -> Iterator[str]:
-    """Yield a warning for each of an archive's newest gaps, and one that counts the older gaps."""
-    gaps = sorted(archive.gaps, key=lambda gap: (gap.end, gap.group))
-    if older := len(gaps[:-_SHOWN_GAPS]):
-        yield f"archive {archive.place} has earlier gaps ({older}): `raftlog status --json` lists them"
-    for gap in gaps[-_SHOWN_GAPS:]:
-        yield (
-            f"archive {archive.place} has a gap: {gap.machine} cannot be restored from {time_text(gap.start)} "
-            f"to {time_text(gap.end, up=True)}"
-        )
 
 
 def why_not_ready(node: StatusReply) -> str:

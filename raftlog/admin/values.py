@@ -53,28 +53,6 @@ class AddedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """The `module:Class` from which the node loaded the class."""
 
 
-class RecordGroupStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a group that stores partitions of spread topics (`raftlog docs spreading`)."""
-
-    name: str
-    leader: str | None
-    """The name of the node to which clients are sent; None if no running leader is announced."""
-    nodes: tuple[str, ...]
-    partitions: int
-    bytes: int | None
-    """The size of one replica's records; None if no replica has reported its size."""
-    undelivered: int
-    """The number of instructions that the record group has not confirmed."""
-    undelivered_seconds: float
-    """The age of the oldest of these instructions."""
-    leaderless_seconds: float
-
-    @property
-    def machine(self) -> str:
-        """The name of the state machine to which the record group is attached."""
-        return self.name.rpartition(".")[0]
-
-
 class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The progress of a split. A cancelled split has only a name and a problem."""
 

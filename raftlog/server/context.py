@@ -10,10 +10,9 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Never, TypeVar
+from typing import Any, Never, TypeVar
 
 from raftlog.admin import Operator
-from raftlog.admin.values import RecordGroupStatus
 from raftlog.core.ids import Boot
 from raftlog.machine.command_catalog import encode_catalog
 from raftlog.node.conditions import Condition, Problem
@@ -57,8 +56,8 @@ class ServerContext:
     """The front end's current warnings for operators, by subject."""
     front_end_gauges: dict[str, tuple[str, str, Mapping[str, float]]] = field(default_factory=dict)
     """The front end's gauges by name, each as (help text, label name, values by label value)."""
-    record_groups: dict[int, Sequence[RecordGroupStatus]] = field(default_factory=dict)
-    """The front ends' last reports about record groups, by the group id of each front end's state machine."""
+    front_end_figures: dict[str, dict[int, Sequence[Any]]] = field(default_factory=dict)
+    """The rows that front ends last reported, by `Figures.key` and by the group id of the front end's state machine."""
     build: str = field(default_factory=source_digest)
     """The digest of the raftlog sources, taken at startup."""
     catalog: bytes = field(init=False)

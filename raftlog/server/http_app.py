@@ -13,7 +13,7 @@ from aiohttp import web
 
 from raftlog import __version__
 from raftlog.admin.redundancy import NoSuchNode, Redundancy
-from raftlog.admin.status import node_values
+from raftlog.admin.status import FIGURES, node_values
 from raftlog.client import Client
 from raftlog.client.client import client_of_node
 from raftlog.core.ids import GroupId, NodeId
@@ -167,10 +167,8 @@ class HttpApp:
             redundancy=redundancy if node is not None and redundancy.groups else None,
             node=status.measures,
             start_left=0.0 if start is None else start.seconds_left,
-            archives=tuple(context.directory.archives.statuses()),
             placement=None if node is None else node.placer.status,
-            splits=() if node is None else node.machines.listed.splits,
-            record_groups=status.record_groups,
+            figures={each.key: getattr(status, each.key) for each in FIGURES if each.gauges},
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),
             subscribers=grpc.log.subscribers,

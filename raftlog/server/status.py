@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 
 import msgspec
 
 from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
-from raftlog.admin.values import ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress, TakenSnapshot
+from raftlog.admin.record_groups import RECORD_GROUPS, RecordGroupStatus
+from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, TakenSnapshot
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
@@ -185,7 +187,7 @@ def node_status(
         placement=None if node is None else node.placer.status,
         handlers=() if measures is None else tuple(_handlers(measures)),
         splits=() if node is None else SplitStatus.all_of(node.machines.listed),
-        record_groups=tuple(status for report in context.record_groups.values() for status in report),
+        record_groups=tuple(chain(*context.front_end_figures.get(RECORD_GROUPS.key, {}).values())),
     )
 
 

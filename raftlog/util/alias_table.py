@@ -790,12 +790,15 @@ FORMER_NAMES = {
     "raftlog.admin.members.view": "View=MembersView",
     "raftlog.admin.snapshots": "SentDamaged=BadResponse take=take_snapshot",
     "raftlog.admin.status": """
-        Answers=NodeStatuses LAGS=MAX_ARCHIVE_LAG archive_sentence=describe_archive as_values=node_values
+        Answers=NodeStatuses as_values=node_values
+        LAGS=raftlog.admin.archives:MAX_ARCHIVE_LAG MAX_ARCHIVE_LAG=raftlog.admin.archives:MAX_ARCHIVE_LAG
+        archive_sentence=raftlog.admin.archives:describe_archive
+        describe_archive=raftlog.admin.archives:describe_archive
         ask_cluster=cluster_statuses look=cluster_statuses remarks=cluster_warnings verdict=cluster_problem
     """,
     "raftlog.admin.values": """
         ArchiveAnswer=ArchiveResponse LogRead=LogResponse LogWanted=LogRequest MembershipAnswer=MembershipResponse
-        StatesOf=ComparisonProgress
+        RecordGroupStatus=raftlog.admin.record_groups:RecordGroupStatus StatesOf=ComparisonProgress
     """,
     "raftlog.archive.archive": "Which=MachineRef",
     "raftlog.archive.files.catalog": "GroupFiles=GroupCatalog",

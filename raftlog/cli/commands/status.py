@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.table import Table
@@ -17,23 +16,19 @@ from rich.text import Text
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
 from raftlog.admin.deployments import describe_codes, known_codes
 from raftlog.admin.group_view import group_views
-from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.node_process import NodeProcess
 from raftlog.admin.outages import describe_tolerance, unreachable_members
-from raftlog.admin.record_groups import describe_record_group, known_record_groups
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import (
     NodeStatuses,
+    cluster_figures,
     cluster_problem,
     cluster_statuses,
     cluster_warnings,
-    describe_archive,
-    known_archives,
     known_placement,
     machine_values,
     member_addresses,
     node_values,
-    running_splits,
 )
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
@@ -41,7 +36,6 @@ from raftlog.cli.parameters import TIMEOUT
 from raftlog.cli.terminal import output_console, print_note
 from raftlog.client.cluster_file import FILE, ClusterFile
 from raftlog.util.text import printable
-from raftlog.util.timestamps import time_text
 from raftlog.util.waiting import WaitReporter
 
 _REFRESH_SECONDS = 0.5
@@ -98,10 +92,10 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     Exit code 0: a majority responds, and each state machine has a leader and equal replicas; 1: the cluster is
     unhealthy, or a copy of a node is running; 4: no node responds. `raftlog docs cli#status` explains the columns.
 
-    With --json, each node has `impairments` (its problems), `start` (its progress while it starts) and `runtime`
-    (its versions of Python, SQLite and time-zone data, which should be equal on all nodes). `spare_voters` is the
-    number of nodes that may still fail, or null without a majority, and `may_stop` has the answer of `raftlog may-stop`
-    for each node. With several state machines there are also
+    With --json, each node has `impairments` (its problems), `conditions` (with their names and groups), `start` (its
+    progress while it starts) and `runtime` (its versions of Python, SQLite and time-zone data, which should be equal on
+    all nodes). `spare_voters` is the number of nodes that may still fail, or null without a majority, and `may_stop`
+    has the answer of `raftlog may-stop` for each node. With several state machines there are also
     `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
     `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
     `raftlog handlers list`. `splits` has the progress of running splits, and `record_groups` the state of the
@@ -160,10 +154,10 @@ async def _until_healthy(operator: Operator, addresses: list[str], deadline: flo
         if problem := cluster_problem(answers):
             waiting.report(problem)
         denied = any(isinstance(answer, Forbidden) for answer in answers.values())
-        is_announced = all(group.leader for group in known_record_groups(answers.values()))
+        is_ready = all(figures.is_ready(row) for figures, rows in cluster_figures(answers) for row in rows)
         if (
             denied
-            or (is_announced and cluster_problem(answers) is None)
+            or (is_ready and cluster_problem(answers) is None)
             or time.monotonic() + _REFRESH_SECONDS > deadline
         ):
             return answers
@@ -183,36 +177,12 @@ async def _watch(operator: Operator, addresses: list[str]) -> None:
 def as_document(answers: NodeStatuses) -> dict[str, object]:
     """Return the `--json` form of the status: nodes, state machines if there are several, and any archives."""
     machines = machine_values(answers)
-    archives = [
-        {
-            "id": f"{archive.archive:016x}",
-            "place": archive.place,
-            "lag_seconds": archive.lag_seconds,
-            "host": archive.host or None,
-            "standing_by": archive.standing_by,
-            "trouble": archive.trouble or None,
-            "confirmed_seconds": archive.confirmed_seconds if archive.HasField("confirmed_seconds") else None,
-            "gaps": [
-                {
-                    "machine": gap.machine,
-                    "group": gap.group,
-                    "from": time_text(gap.start),
-                    "until": time_text(gap.end, up=True),
-                }
-                for gap in archive.gaps
-            ],
-        }
-        for archive in known_archives(answers)
-    ]
     placement = known_placement(answers)
     further = {
         "machines": machines,
         "code": [code.as_json() for code in known_codes(group_views(answers.values()))],
-        "archives": archives,
         "placement": placement and placement.as_json(),
-        "splits": msgspec.to_builtins(running_splits(answers)),
-        "record_groups": msgspec.to_builtins(known_record_groups(answers.values())),
-        "handlers": msgspec.to_builtins(known_handlers(answers.values())),
+        **{figures.key: list(map(figures.as_json, rows)) for figures, rows in cluster_figures(answers)},
     }
     return {"nodes": list(node_values(answers)), **{name: rows for name, rows in further.items() if rows}}
 
@@ -231,10 +201,7 @@ def as_table(answers: NodeStatuses) -> RenderableType:
         *describe_codes(known_codes(views), len(views)),
         *_direct_links(nodes),
         *moves,
-        *(split.progress for split in running_splits(answers)),
-        *map(describe_record_group, known_record_groups(answers.values())),
-        *map(describe_archive, known_archives(answers)),
-        *describe_handlers(known_handlers(answers.values())),
+        *(line for figures, rows in cluster_figures(answers) for line in figures.describe(rows)),
         *_problems(answers),
     ]
     return Group(*tables, *(Text(printable(line)) for line in dict.fromkeys(lines)))

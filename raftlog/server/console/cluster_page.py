@@ -10,20 +10,17 @@ from aiohttp import web
 from raftlog.admin import Refused, Unreachable
 from raftlog.admin.deployments import describe_codes, known_codes
 from raftlog.admin.group_view import GroupView, group_views, select_groups
-from raftlog.admin.handlers import describe_handlers, known_handlers
 from raftlog.admin.outages import describe_tolerance, name_at
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.snapshots import NoSnapshot, take_snapshot
 from raftlog.admin.status import (
     NodeStatuses,
+    cluster_figures,
     cluster_problem,
     cluster_warnings,
-    describe_archive,
-    known_archives,
     known_placement,
     machine_values,
     node_values,
-    running_splits,
 )
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.split import is_layout_name
@@ -83,7 +80,8 @@ class ClusterPage:
         problem, machines = cluster_problem(statuses), machine_values(statuses)
         names, redundancy = {view.name: view.group for view in views}, Redundancy(statuses, views)
         shown_group = names.get(request.query.get("machine", ""), META_GROUP)  # it may have been removed
-        splits = [split.progress for split in running_splits(statuses)]
+        lines = {figures.key: list(figures.describe(rows)) for figures, rows in cluster_figures(statuses)}
+        splits = lines.pop("splits")  # shown with the moves
         return json_response(
             {
                 "now": time.time(),
@@ -98,8 +96,8 @@ class ClusterPage:
                 "nodes": nodes,
                 **({"machines": machines} if machines else {}),
                 "code": list(map(sentence, describe_codes(known_codes(views), len(views)))),
-                "archives": list(map(describe_archive, known_archives(statuses))),
-                "handlers": list(describe_handlers(known_handlers(statuses.values()))),
+                **lines,
+                "figures": [line for of_kind in lines.values() for line in of_kind],
                 **(
                     {"moves": [*splits, *placement.progress()]}
                     if (placement := known_placement(statuses))

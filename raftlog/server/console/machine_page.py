@@ -15,8 +15,7 @@ from typing import Any, Literal
 import msgspec
 from aiohttp import web
 
-from raftlog.admin.record_groups import known_record_groups
-from raftlog.admin.values import RecordGroupStatus
+from raftlog.admin.record_groups import RecordGroupStatus, known_record_groups
 from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
 from raftlog.machine.calls import method_named
 from raftlog.machine.errors import MachineError

@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, ParamSpec, TypeVar
 
 import msgspec
 
-from raftlog.admin.values import RecordGroupStatus
+from raftlog.admin.record_groups import RecordGroupStatus
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method

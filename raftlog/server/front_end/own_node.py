@@ -9,7 +9,7 @@ from typing import Any, Never, ParamSpec, TypeVar
 
 import msgspec
 
-from raftlog.admin.values import RecordGroupStatus
+from raftlog.admin.record_groups import RECORD_GROUPS, RecordGroupStatus
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.group_list import NO_GROUPS
@@ -367,7 +367,7 @@ class OwnNode:
 
     def report_record_groups(self, statuses: Sequence[RecordGroupStatus]) -> None:
         """Replace what `raftlog status`, the metrics and the console show about this state machine's record groups."""
-        self._context.record_groups[self.machine_id] = statuses
+        self._context.front_end_figures.setdefault(RECORD_GROUPS.key, {})[self.machine_id] = statuses
 
     def set_gauge(self, name: str, text: str, label: str, values: Mapping[str, float]) -> None:
         """Export a gauge, whose name gets the prefix `raftlog_`. `values` maps each value of `label` to a sample.

@@ -1,7 +1,7 @@
 """The route `GET /metrics`, which exports a node's metrics in the Prometheus or OpenMetrics text format.
 
-`ServerMetrics` holds the values of one scrape. The tables and `families` define every metric's name, labels and
-help text.
+`ServerMetrics` holds the values of one scrape. The tables, `families` and `FIGURES` define every metric's name,
+labels and help text.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
@@ -21,11 +21,11 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
+from raftlog.admin.figures import Gauges
 from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.values import ArchiveStatus, RecordGroupStatus
+from raftlog.admin.status import FIGURES
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
-from raftlog.core.split import Split
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind
 from raftlog.node.conditions import Condition, Notice, Problem
@@ -72,11 +72,10 @@ class ServerMetrics:
     disk_size: int | None = None
     certificate_end: float | None = None
     """When the node's certificate expires, in seconds since the Unix epoch."""
-    archives: Sequence[ArchiveStatus] = ()
     placement: PlacementStatus | None = None
     """Only the leader of group 0 has a placement status."""
-    splits: Sequence[Split] = ()
-    record_groups: Sequence[RecordGroupStatus] = ()
+    figures: Mapping[str, Sequence[object]] = field(default_factory=dict)
+    """The node's own rows, by the keys of `FIGURES`."""
 
 
 Labelled: TypeAlias = Mapping[Any, float]
@@ -192,34 +191,6 @@ _HANDLER_GAUGES: Sequence[tuple[str, str, Callable[[HandlerStatus], float]]] = (
     ),
 )
 
-_RECORD_GROUP_GAUGES: Sequence[tuple[str, str, Callable[[RecordGroupStatus], float | None]]] = (
-    (
-        "record_group_partitions",
-        "Partitions of spread topics in a record group.",
-        lambda group: group.partitions,
-    ),
-    (
-        "record_group_bytes",
-        "Bytes of records in this node's replica of a record group.",
-        lambda group: group.bytes,
-    ),
-    (
-        "record_group_undelivered",
-        "Instructions that a record group has not confirmed.",
-        lambda group: group.undelivered,
-    ),
-    (
-        "record_group_undelivered_seconds",
-        "Seconds since this node first saw a record group's oldest unconfirmed instruction.",
-        lambda group: group.undelivered_seconds,
-    ),
-    (
-        "record_group_leaderless_seconds",
-        "For how long a record group has had no announced leader.",
-        lambda group: group.leaderless_seconds,
-    ),
-)
-
 _PLACEMENT_GAUGES: Sequence[tuple[str, str, tuple[str, ...], Callable[[PlacementStatus], Labelled]]] = (
     (
         "placement_paused",
@@ -280,42 +251,9 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _machine_metric(server.node)
     for name, text, label_names, of_placement in _PLACEMENT_GAUGES:
         yield _gauge(name, text, label_names, of_placement(server.placement) if server.placement else {})
-    splits = {(split.name,): split for split in server.splits if not split.finished_at}
-    text = "Parents that a running split has yet to divide."
-    remaining = {key: len(split.parents) - len(split.seals) for key, split in splits.items()}
-    yield _gauge("split_remaining_parents", text, ("name",), remaining)
-    text = "1 while a split waits because of a problem; `raftlog status` says more."
-    yield _gauge(
-        "split_stalled", text, ("name",), {key: bool(split.problem) for key, split in splits.items()}
-    )
-    for name, text, of_record_group in _RECORD_GROUP_GAUGES:
-        samples = {(group.name,): of_record_group(group) for group in server.record_groups}
-        yield _gauge(
-            name, text, ("name",), {key: sample for key, sample in samples.items() if sample is not None}
-        )
-    # Metrics of each archive.
-    text = "Seconds of acknowledged commands that an archive may lack; it grows while no archiver runs."
-    archives = {(f"{archive.archive:016x}", archive.place): archive for archive in server.archives}
-    labels = ("archive", "place")
-    yield _gauge(
-        "archive_lag_seconds", text, labels, {key: archive.lag_seconds for key, archive in archives.items()}
-    )
-    text = "Seconds since an archiver last confirmed that an archive's latest moment is restorable."
-    ages = {
-        key: archive.confirmed_seconds
-        for key, archive in archives.items()
-        if archive.confirmed_seconds is not None
-    }
-    yield _gauge("archive_unconfirmed_seconds", text, labels, ages)
-    text = "Ranges of moments that an archive's retention rules keep, but that cannot be restored."
-    yield _gauge("archive_gaps", text, labels, {key: len(archive.gaps) for key, archive in archives.items()})
-    text = "1 if an archiver reports a failing activity, or damaged or unverifiable files."
-    yield _gauge(
-        "archive_trouble",
-        text,
-        labels,
-        {key: int(bool(archive.trouble)) for key, archive in archives.items()},
-    )
+    for figures in FIGURES:
+        if figures.gauges is not None:
+            yield from _row_metrics(figures.gauges, server.figures.get(figures.key, ()))
     # Metrics of each Raft group, and of the node's calls and queues.
     groups = () if server.node is None else server.node.groups
     for name, text, of_group in _GROUP_GAUGES:
@@ -338,6 +276,16 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
         },
     )
     yield from _condition_metrics(server)
+
+
+def _row_metrics(gauges: Gauges[Any], rows: Sequence[object]) -> Iterator[Metric]:
+    for name, text, of_row in gauges.values:
+        samples = {
+            tuple(label(row) for label in gauges.labels.values()): value
+            for row in rows
+            if (value := of_row(row)) is not None
+        }
+        yield _gauge(name, text, tuple(gauges.labels), samples)
 
 
 def _condition_metrics(server: ServerMetrics) -> Iterator[Metric]:

@@ -1,6 +1,7 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
-from raftlog.admin.values import ArchiveGap, ArchiveStatus, RecordGroupStatus, SplitStatus, StartProgress
+from raftlog.admin.record_groups import RecordGroupStatus
+from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
 from raftlog.core.group_list import GroupList, ListedGroup

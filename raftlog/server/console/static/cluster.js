@@ -132,6 +132,5 @@ export function showCluster(state) {
   showAll($("#may-stop"), state.may_stop ? [state.may_stop] : [], (sentence) => make("li", {}, ...withCode(sentence)));
   showAll($("#moves"), state.moves ?? [], (sentence) => make("li", {}, ...withCode(sentence)));
   showAll($("#code-in-force"), state.code, (sentence) => make("li", {}, sentence));
-  showAll($("#archives"), state.archives, (sentence) => make("li", {}, sentence));
-  showAll($("#handlers"), state.handlers, (sentence) => make("li", {}, sentence));
+  showAll($("#figures"), state.figures, (sentence) => make("li", {}, sentence));
 }

@@ -50,7 +50,7 @@ def own_node_at(world, host, group):
         dispatcher=Dispatcher(host.node, gateway=gateway),
         front_end_warnings={},
         front_end_gauges={},
-        record_groups={},
+        front_end_figures={},
         skipped_checks=host.node.skipped_checks,
         log=lambda text, **fields: world.note(host.name, text, fields),
     )
