@@ -70,7 +70,7 @@ def why_rejected(node: StatusReply) -> str:
 
 def why_not_in_force(answers: Iterable[object]) -> str:
     """Say what a deployment waits for, or return "" if all responding nodes run the code in force."""
-    views = group_views(answers)
+    views = [view for view in group_views(answers) if not view.is_stopped_parent]
     return "; ".join(deployment_warnings(known_codes(views), len(views)))
 
 

@@ -51,6 +51,11 @@ class GroupView:
         return max(leading, key=lambda replica: replica.status.term, default=None)
 
     @property
+    def is_stopped_parent(self) -> bool:
+        """Whether the group is an empty parent without a leader, which is no outage and is not worth waiting for."""
+        return self.place.is_empty_parent and self.leader is None
+
+    @property
     def newest(self) -> GroupStatus:
         """The most up-to-date replica's status, which is normally the leader's. Empty if no node runs the group."""
         statuses = [replica.status for replica in self.replicas]

@@ -176,7 +176,7 @@ class Redundancy:
             member.id in cluster.voters or member.promote_when_ready for member in cluster.members
         )
         """The number of members that vote, or will vote once they have caught up."""
-        self.groups = tuple(map(self._count, self._views))
+        self.groups = tuple(self.count(view) for view in self._views if not view.place.is_empty_parent)
 
     @property
     def spare(self) -> int | None:
@@ -289,7 +289,8 @@ class Redundancy:
         known = self._members.get(node) or self._replies.get(node)
         return f"{node:016x}" if known is None else known.name
 
-    def _count(self, view: GroupView) -> GroupRedundancy:
+    def count(self, view: GroupView) -> GroupRedundancy:
+        """Count the replicas of any group. `groups` omits empty parents, on which no verdict depends."""
         leader = view.leader
         # A deposed leader may not have noticed yet.
         if leader is not None and any(

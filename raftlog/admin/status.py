@@ -85,7 +85,7 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
     for view in views:
         if (divergence := _divergence(view)) is not None:
             return f"{divergence}{machines_suffix([view.name], len(views))}"
-    leaderless = [view.name for view in views if not view.has_quorum]
+    leaderless = [view.name for view in views if not (view.has_quorum or view.place.is_empty_parent)]
     if leaderless or not views:
         suffix = machines_suffix(leaderless, len(views) or 1)
         return f"no leader is followed by a majority of the nodes that respond{suffix}"
@@ -248,6 +248,8 @@ def _different_runtimes(answers: NodeStatuses) -> Iterator[str]:
 
 def _group_warnings(view: GroupView, first: GroupView) -> Iterator[str]:
     """Yield the warnings about one group. `first` is the view of group 0."""
+    if view.is_stopped_parent and view.listed.replicas:  # the placer warns
+        return
     yield from waiting_versions(view)
     yield from _different_code(view)
     yield from _silent_voters(view)

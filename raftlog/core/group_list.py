@@ -118,6 +118,18 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, w
         return Topology((first, *others), self.splits)
 
     @property
+    def empty_parents(self) -> frozenset[GroupId]:
+        """The listed groups for which `Group.is_empty_parent` holds."""
+        groups = self.topology.groups if self.splits else ()
+        return frozenset(group.id for group in groups if group.is_empty_parent)
+
+    def without(self, groups: Collection[GroupId]) -> "GroupList":
+        """Return a copy that lacks these groups. `changes` stays the same."""
+        return msgspec.structs.replace(
+            self, groups=tuple(each for each in self.groups if each.id not in groups)
+        )
+
+    @property
     def is_splitting(self) -> bool:
         return bool(self.splits) and not all(split.finished_at for split in self.splits)
 

@@ -27,6 +27,7 @@ from raftlog.core.split import ParentReport
 from raftlog.core.versions import STEERS_MOVES, Versions
 
 DEFAULT_REPLICAS = 3
+_MAX_DEFAULT_REPLICAS = 7
 
 _NO_NODE = NodeId(0)
 
@@ -220,3 +221,13 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     unreachable: tuple[NodeId, ...] = ()
     """The members to which the node has no connection."""
     parents: tuple[ParentReport, ...] = ()
+
+
+def tolerated_failures(voters: int) -> int:
+    """Return how many of a group's voters may fail while a majority remains."""
+    return max(voters - 1, 0) // 2
+
+
+def replicas_in_place_of(voters: int) -> int:
+    """Return the fewest replicas, from 3 to 7, that tolerate as many failures as a group with this many voters."""
+    return min(max(2 * tolerated_failures(voters) + 1, DEFAULT_REPLICAS), _MAX_DEFAULT_REPLICAS)

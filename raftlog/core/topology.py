@@ -14,7 +14,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from raftlog.core.ids import NOTHING, EntryId, GroupId
+from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId
 from raftlog.core.split import Split
 
 
@@ -87,6 +87,14 @@ class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     def serves(self) -> bool:
         """Whether the group runs calls, timers and handlers."""
         return self.role not in (GroupRole.PARENT, GroupRole.FUTURE_CHILD)
+
+    @property
+    def is_empty_parent(self) -> bool:
+        """Whether the group is a parent of a finished split, and so has only old events. Nothing may wait for it.
+
+        Group 0 is never empty, because it has the group list and the members.
+        """
+        return self.role is GroupRole.PARENT and not self.is_public and self.id != META_GROUP
 
     @property
     def is_attached(self) -> bool:

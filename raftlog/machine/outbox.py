@@ -224,6 +224,15 @@ class Outbox(Machine):
     def has_events(self) -> bool:
         return any(queue.events for queue in list(self.queues.values()))
 
+    @property
+    def backlog(self) -> int:
+        """The total length of all queues."""
+        return sum(len(queue.events) for queue in list(self.queues.values()))
+
+    def has_handled(self, index: Index) -> bool:
+        """Return whether the events of all entries up to `index` have left the queues."""
+        return all((head := queue.head) is None or head.index > index for queue in list(self.queues.values()))
+
     def waiting(self, handler: str, restored_at: Index) -> Position | None:
         """Return the position of the event that `next_event` would return, or None."""
         head = None if (queue := self.queues.get(handler)) is None else queue.head

@@ -1176,8 +1176,11 @@ class Node:
         )
 
     def _is_unavailable(self, replica: Replica) -> bool:
-        """Return whether a replica's group is placed and has no quorum, which must not keep the others offline."""
-        return self.machines.listed.placement_of(replica.group) is not None and self._lacks_quorum(replica)
+        """Return whether a replica's group has no quorum, and is placed or empty, so the others need not wait."""
+        listed, group = self.machines.listed, replica.group
+        return self._lacks_quorum(replica) and (
+            listed.placement_of(group) is not None or group in listed.empty_parents
+        )
 
     def _lacks_quorum(self, replica: Replica) -> bool:
         has_waited = (

@@ -56,7 +56,10 @@ class Readiness:
         if member.promote_when_ready or (self.is_new and cluster.joint):
             yield "the node is not a voter yet"
         listed = self._machines.refresh_list()
+        empty = listed.empty_parents
         for group in listed.groups:
+            if group.id in empty:
+                continue
             placement = group.placement
             if placement is not None and self.is_new and self._awaits_repair(placement, cluster):
                 yield f"{group.name} is short of a replica: `raftlog placement` shows its repair, or what prevents it"
@@ -98,7 +101,7 @@ class Readiness:
             if is_last_resort or replica.raft.leads or replica.raft.leader is None:
                 continue
             fault = replica.health.why_not_running or "is catching up" * replica.health.is_returning
-            if fault and replica.raft.state.is_voter:
+            if fault and replica.raft.state.is_voter and group not in self._machines.listed.empty_parents:
                 part = "" if group == META_GROUP else f"'s replica of {self._machines.listed.name_of(group)}"
                 yield f"the node{part} {fault}: see `raftlog status`"
 

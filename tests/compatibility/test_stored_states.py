@@ -5,6 +5,7 @@ level, run `python -m tests.compatibility.test_stored_states`.
 """
 
 import hashlib
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated
@@ -129,4 +130,4 @@ def test_snapshots_and_digests_stay_as_recorded(level: int) -> None:
 
 
 if __name__ == "__main__":
-    print(*(line for level in range(1, LEVEL + 1) for line in lines_of(level)), sep="\n")
+    sys.stdout.writelines(f"{line}\n" for level in range(1, LEVEL + 1) for line in lines_of(level))

@@ -4,7 +4,7 @@
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from itertools import count
@@ -26,6 +26,7 @@ from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.splits import has_lost_keys, required_entry
 from raftlog.admin.backup.writer import BackupWriter
 from raftlog.admin.codec import ListedMachine
+from raftlog.admin.group_view import group_views
 from raftlog.admin.snapshots import (
     BadResponse,
     NoSnapshot,
@@ -139,6 +140,9 @@ async def back_up(
     sealed still has every write from before the backup. `on_note` receives the reason when the backup begins to wait
     for a placed group.
 
+    If an empty parent of a finished split cannot be copied, the backup omits all such parents, and also removes them
+    from its list. They have only old events, which no backup has.
+
     A state machine and its attached groups are copied at one checkpoint. With `latest`, `on_note` gets a warning.
 
     Raises:
@@ -219,6 +223,11 @@ class _Cluster:
         self.listed_at: Index = 0
         self.failed: set[str] = set()
         """The addresses of the members that have stopped responding, or could not write a snapshot."""
+        self.omits_parents = False
+        """Whether an empty parent has failed, so that the backup omits all empty parents."""
+
+    def has_leaderless_parent(self) -> bool:
+        return any(view.is_stopped_parent for view in group_views(self.members.values()))
 
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted groups to back up.
@@ -332,6 +341,9 @@ class _GroupCopy:
                         self._writer.rewind(start)
             if self._cluster.has_removed(self._group):
                 raise _MachinesChanged
+            if self._group in self._cluster.listed.empty_parents:
+                self._cluster.omits_parents = True
+                raise _StartOver(f"a former shard could not be copied ({self._reasons()})")
             stalled = self._loop.time() - self._progress_at > self._options.stall_timeout
             if lost and (stalled or lost == len(candidates)):
                 raise _StartOver(f"a checkpoint was lost (group {self._group}: {self._reasons()})")
@@ -468,11 +480,15 @@ class _GroupCopy:
                 self._options.latest or self._checkpoints.add_attached(self._group, self._cluster.listed)
             ):
                 raise _MachinesChanged
+            listed, content = self._cluster.listed, _joined(fetched, parts)
+            if self._group == META_GROUP and head.groups not in (None, listed):
+                await self._writer.add_with_head(
+                    manifest, content, msgspec.structs.replace(head, groups=listed)
+                )
+                return
             self._writer.add_manifest(manifest)
             numbers = count(1)
-            while fetched:
-                self._writer.add_part(manifest, next(numbers), fetched.pop(0))
-            async for part in parts:
+            async for part in content:
                 self._writer.add_part(manifest, next(numbers), part)
 
     def _begin_file(self, manifest: Manifest, groups: GroupList) -> None:
@@ -483,6 +499,8 @@ class _GroupCopy:
         listed = {META_GROUP, *(group.id for group in cluster.listed.groups)}
         if not self._takes_snapshot and listed != cluster.present_groups():
             raise _MachinesChanged
+        if (empty := groups.empty_parents) and (cluster.omits_parents or cluster.has_leaderless_parent()):
+            cluster.listed = msgspec.structs.replace(groups.without(empty), changes=groups.changes + 1)
         self._writer.restart(msgspec.structs.replace(self._writer.header, groups=cluster.groups()))
 
     def _report(self, node: str, *, fetching: bool, done: int, total: int | None = None) -> None:
@@ -491,6 +509,14 @@ class _GroupCopy:
         self._on_progress(
             BackupProgress(node=node, group=self._group, fetching=fetching, done=done, total=total)
         )
+
+
+async def _joined(fetched: list[bytes], rest: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    """Yield and free the parts that are already fetched, and then yield the others."""
+    while fetched:
+        yield fetched.pop(0)
+    async for part in rest:
+        yield part
 
 
 def _old_fault(status: StatusReply) -> str:

@@ -5,10 +5,12 @@ import errno
 import fcntl
 import os
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
+from functools import partial
+from itertools import count
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import IO, Self
 
 import msgspec
 import xxhash
@@ -18,11 +20,12 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.versions import MARKS_BACKUPS
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.saving.stream_format import SnapshotHead, with_head
 from raftlog.storage import LocalDisk
 from raftlog.storage.failpoints import with_failpoints
 from raftlog.storage.local_disk import sync_directory
 from raftlog.storage.snapshots import PART_SIZE, Manifest, SnapshotId
-from raftlog.storage.snapshots.manifest import encode_manifest
+from raftlog.storage.snapshots.manifest import SnapshotPart, encode_manifest
 from raftlog.storage.snapshots.writer import SnapshotWriter
 from raftlog.util.failpoints import INERT, Failpoints
 from raftlog.util.fsync import sync_file
@@ -127,6 +130,32 @@ class BackupWriter:
         for number, part in enumerate(parts, start=1):
             self.add_part(manifest, number, part)
 
+    async def add_with_head(
+        self, manifest: Manifest, parts: AsyncIterator[bytes], head: SnapshotHead
+    ) -> None:
+        """Append a whole group, with another head in its stream. Raises CannotWrite.
+
+        The stream passes through scratch files, because the manifest with its new checksums must precede it.
+        """
+        numbers = count(1)
+        with (
+            self._translating_errors(),
+            scratch_folder(self.file) as folder,
+            (folder / "old").open("w+b") as old,
+            (folder / "new").open("w+b") as new,
+        ):
+            for _ in manifest.own:
+                old.write(await anext(parts))
+            new.writelines(with_head(_parts_of(old), lambda _: head))
+            own = [SnapshotPart(len(part), xxhash.xxh3_64_intdigest(part)) for part in _parts_of(new)]
+            id = SnapshotId(xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(own), manifest.id.value) or 1)
+            manifest = msgspec.structs.replace(manifest, id=id, parts=(*own, *manifest.shared))
+            self.add_manifest(manifest)
+            for part in _parts_of(new):
+                self.add_part(manifest, next(numbers), part)
+        async for part in parts:
+            self.add_part(manifest, next(numbers), part)
+
     def restart(self, header: Header, version: int = FORMAT) -> None:
         """Truncate the file, and start again with this header. Raises CannotWrite."""
         self.rewind(FilePosition(0, xxhash.xxh3_64()))
@@ -201,6 +230,11 @@ class BackupWriter:
             raise CannotWrite(f"{self.file} cannot be written: {error.strerror}") from error
 
 
+def _parts_of(file: IO[bytes]) -> Iterator[bytes]:
+    file.seek(0)
+    return iter(partial(file.read, PART_SIZE), b"")
+
+
 def _failpoint_error() -> OSError:
     return OSError(errno.EIO, "injected at a failpoint")
 
@@ -255,7 +289,7 @@ def scratch_folder(backup: Path) -> Iterator[Path]:
     folder = backup.with_name(backup.name + ".state")
     shutil.rmtree(folder, ignore_errors=True)  # left by a process that was killed
     try:
-        folder.mkdir()
+        folder.mkdir(mode=0o700)  # as private as the backup
         yield folder
     finally:
         shutil.rmtree(folder, ignore_errors=True)

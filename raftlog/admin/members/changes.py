@@ -318,7 +318,7 @@ def _why_lagging(view: GroupView, first: GroupView) -> str:
     if (leader := view.leader) is None:
         pending = view.pending_change(first.newest) if view.replicas else ""
         # A placed group without a quorum must not hold up changes of other nodes.
-        if view.listed.replicas and not pending:
+        if view.place.is_empty_parent or (view.listed.replicas and not pending):
             return ""
         return f"no member leads{f', and {pending}' if pending else ''}"
     if pending := view.pending_change(first.newest):

@@ -451,6 +451,8 @@ class MachineHistory:
         mark, own = self.archive.mark, self.catalog.mark
         if mark.identity is None or mark.identity.format < PLACED_FORMAT or own.ended or own.left_out:
             return
+        if self.end is not None and own.index + 1 >= self.end.index:  # a parent has no writes after its seal
+            return
         newest = max((group.complete_until for group in mark.groups.values()), default=0)
         if newest - end > MAX_SKEW:
             self.archive.warn_once(

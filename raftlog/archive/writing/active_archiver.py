@@ -144,7 +144,9 @@ class ActiveArchiver:
     @property
     def complete_since(self) -> float | None:
         """The event loop time before which every acknowledged write is restorable, or None if unknown."""
-        times = [group.entries.complete_since for group in self._groups.values()]
+        times = [
+            group.entries.complete_since for group in self._groups.values() if not group.entries.is_set_aside
+        ]
         if not self._has_all_base_snapshots or None in times or self._unseen_groups():
             return None
         return min(time for time in times if time is not None)
@@ -157,7 +159,11 @@ class ActiveArchiver:
         return bool(self._groups) and not waiting and all(map(self._has_base_snapshot, self._groups.values()))
 
     def _has_base_snapshot(self, group: _GroupArchivers) -> bool:
-        return group.snapshots.has_base_snapshot or self._is_forgotten_now(group.entries.name)
+        return (
+            group.snapshots.has_base_snapshot
+            or group.entries.is_set_aside
+            or self._is_forgotten_now(group.entries.name)
+        )
 
     @property
     def suspension(self) -> str:
@@ -167,11 +173,14 @@ class ActiveArchiver:
 
     @property
     def warning(self) -> str:
-        """A message about damaged or unverifiable files, which hold back retention. Empty if there are none."""
+        """A message about damaged or unverifiable files, which hold back retention, or about lost entries, or ""."""
         verifier = self._context.verifier
         # Damaged entries are reported as gaps. Copy the set first, because another thread adds to it.
         if any("/entries/" not in name for name in verifier.damaged.copy()):
             return DAMAGED_SNAPSHOTS
+        for entries in (group.entries for group in self._groups.values()):
+            if entries.is_set_aside and entries.index and entries.missing_before_split:
+                return entries.missing_before_split
         return self._unverifiable_warning if verifier.unverifiable else ""
 
     @property
@@ -664,7 +673,11 @@ class ActiveArchiver:
         The plan uses the earliest of all clocks, so that a fast clock removes nothing early.
         """
         followed = [
-            catalog for catalog in groups if catalog.group in self._groups and catalog.mark.complete_until
+            catalog
+            for catalog in groups
+            if catalog.group in self._groups
+            and catalog.mark.complete_until
+            and not self._groups[catalog.group].entries.is_set_aside
         ]
         if not (self._context.options.keep and followed):
             return None

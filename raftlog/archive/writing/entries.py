@@ -18,7 +18,7 @@ from raftlog.archive.writing.context import NODE_ERRORS, ArchiverContext, now
 from raftlog.archive.writing.integrity import check_entry, check_witnesses
 from raftlog.core.deployment import Code, Switch, record_in
 from raftlog.core.entry import CommandId, Entry
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 
 INTERVAL = 1.0
 """Seconds between the starts of two rounds of copying."""
@@ -92,6 +92,9 @@ class EntryArchiver:
         self.removed_since: float | None = None
         """When the archiver learned that the group was removed. `run` then copies the last entries and returns."""
         self.ended_at: Micros = 0
+        self.is_set_aside = False
+        """Whether the group is a split's parent that no node provides. Copying is retried, but nothing waits for it."""
+        self._reached_at = now()
         self._source_number: int = group
         """A counter that selects the member to read from, modulo the number of members."""
         self._address = ""
@@ -126,9 +129,34 @@ class EntryArchiver:
                 await self._merge_when_due()
             except (*NODE_ERRORS, StoreFailed) as failed:
                 error = failed
+            if isinstance(error, NODE_ERRORS):
+                self._set_aside_if_parent()
+            else:
+                self.is_set_aside, self._reached_at = False, now()
+            error = None if self.is_set_aside else error
             self._context.record_outcome(f"entries of {self.name}", error)
             pause = _RETRY_SECONDS if isinstance(error, NODE_ERRORS) else begun + INTERVAL - now()
             await asyncio.sleep(max(pause, 0))
+
+    @property
+    def missing_before_split(self) -> str:
+        """A sentence if the group is a parent whose last writes are not archived, or else an empty string."""
+        if (seal := self._context.topology.seal_of(self.group)) is None or self.index >= seal.index:
+            return ""
+        return (
+            f"no node provides the entries {self.index + 1} to {seal.index} of {self.name}, so those moments before "
+            "its split cannot be restored; later moments can"
+        )
+
+    def _set_aside_if_parent(self) -> None:
+        """Stop waiting for an unavailable parent. The moments after its seal need only its children."""
+        if self.is_set_aside or self.group == META_GROUP or not self._context.topology.is_parent(self.group):
+            return
+        missing = self.missing_before_split
+        if now() - self._reached_at >= (_PLACED_GAP_SECONDS if missing else _GAP_SECONDS):
+            self.is_set_aside, self.newest = True, None
+            self._context.errors.pop(f"entries of {self.name}", None)
+            self._context.on_event(missing or f"{self.name} is unavailable, but its last write is archived")
 
     async def _drain(self, deadline: float) -> None:
         """Copy the end of a removed group's log from every node: any of them may have acknowledged the last entry."""

@@ -297,7 +297,7 @@ def _placed_groups(
 def _report_group(invocation: Invocation, answers: NodeStatuses, view: GroupView) -> None:
     """Print the replicas and the moves of one group. Without a leader of group 0, the moves are unknown."""
     views = group_views(answers.values())
-    counted = next(group for group in Redundancy(answers, views).groups if group.name == view.name)
+    counted = Redundancy(answers, views).count(view)
     leader = view.leader.node.node_id if view.leader is not None and counted.has_leader else 0
     addresses = {member.id: member.client_address for member in views[0].newest.members}
     replicas = [

@@ -23,10 +23,10 @@ from raftlog.core.placement import (
     ReplicaReport,
     ReportRequest,
 )
-from raftlog.core.split import ParentReport
+from raftlog.core.split import ParentReport, running_split
 from raftlog.machine.call_errors import CallError, CallFailed
 from raftlog.machine.calls import decode_result, encode_call
-from raftlog.machine.groups import Groups, MachineNotChanged, NewGroup, check_attachable
+from raftlog.machine.groups import Groups, ListRevision, MachineNotChanged, NewGroup, check_attachable
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
@@ -48,6 +48,7 @@ from raftlog.node.placement.progress import ProgressMonitor
 from raftlog.node.placement.status import HELD, PlacementStatus, placement_status
 from raftlog.node.placement.steering import TargetBehind, apply_change, check_capacity
 from raftlog.node.replica import Replica
+from raftlog.node.splitting import steps
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.peer.port import Transport
 
@@ -447,6 +448,12 @@ class Placer:
                 verb = "is moving" if placement.is_moving else "has moved"
                 self._on_event(f"{listed.name_of(group)} {verb} to {nodes}", {"group": group})
 
+    async def revise(self, old: GroupList, new: GroupList) -> None:
+        """Commit a change of a split. Raises CallFailed if the list is no longer `old`."""
+        (result,) = await self._machines.propose(encode_call(Groups.revise, ListRevision.between(old, new)))
+        if not decode_result(Groups.revise, result):
+            raise CallFailed("split", Refusal("the list of state machines has changed meanwhile: try again"))
+
     # -- for operators, at any node
 
     async def add(
@@ -545,12 +552,19 @@ class Placer:
             placements = first_placement | placements
         except TargetBehind as behind:
             raise CallFailed("place", Refusal(f"{behind}: try again")) from None
+        changes = listed.changes
         if (placements or policy != listed.policy) and not change.dry_run:
+            changes += 1
             await self._commit(listed, policy, placements)
             for group, placement in placements.items():
                 for node in set(listed.placements[group].incoming) - set(placement.wanted):
                     self._progress.gave_up(cluster, node)
         cluster = replace(cluster, listed=listed.with_placements(placements, policy))
+        split = running_split(listed.splits, change.machine)
+        if split is not None and split.replicas != change.replicas and not change.dry_run:
+            # The future children of a parent on all nodes get their number of replicas from the split's record.
+            placed = replace(cluster.listed, changes=changes, cluster=self._node.cluster_id)
+            await self.revise(placed, steps.update(placed, split, replicas=change.replicas))
         plan, schedule, _ = await self._decide_now(cluster)
         status = placement_status(cluster, plan, self._silence, self._held, schedule.waits)
         if self._status is not None and not change.dry_run:
@@ -562,6 +576,8 @@ class Placer:
         if listed.attached_to(change.machine):
             return {}  # the change applies to the attached groups, whose home stays on all nodes
         if change.machine == self._machines.first_machine.name:
+            if running_split(listed.splits, change.machine) is not None:
+                return {}
             raise MachineNotChanged(
                 f"{change.machine} is the cluster's first state machine, which stays on all nodes unless you split it: "
                 "see `raftlog machine split --help`"
@@ -630,7 +646,9 @@ def _decide(
         group: current[group].moved_to(wanted, listed.changes + 1)
         for group, wanted in schedule.started.items()
     }
-    is_idle = not plan and not any(placement.is_moving for placement in current.values())
+    is_idle = not plan and not any(
+        current[group].is_moving for group in current.keys() - cluster.stuck_parents
+    )
     leaders = choose_leaders(
         replace(cluster, listed=listed.with_placements(changed, listed.policy)), balance=is_idle
     )

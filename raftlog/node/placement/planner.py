@@ -137,9 +137,20 @@ class ClusterState(msgspec.Struct, frozen=True):
         return self.why_disconnected(group, node)
 
     def holders_with(self, *healths: NodeHealth) -> list[NodeState]:
-        """Return the members with such a health that should store a replica."""
-        wanted = {node for placement in self.listed.placements.values() for node in placement.wanted}
+        """Return the members with such a health that should store a replica, other than of an empty parent."""
+        empty, placements = self.listed.empty_parents, self.listed.placements
+        wanted = {node for group in placements.keys() - empty for node in placements[group].wanted}
         return [node for node in self.nodes.values() if node.health in healths and node.id in wanted]
+
+    @property
+    def stuck_parents(self) -> list[GroupId]:
+        """The placed empty parents that cannot move, because they lack a majority."""
+        return [
+            group
+            for group in sorted(self.listed.empty_parents - self.led)
+            if (placement := self.listed.placement_of(group))
+            and 2 * self.available(group, placement) <= len(placement.nodes)
+        ]
 
     @property
     def has_mass_outage(self) -> bool:
@@ -411,12 +422,17 @@ class _Layout:
                 yield Move(group, None, target, Reason.REPAIR)
 
     def drains(self) -> Iterator[Move]:
+        empty = self.cluster.listed.empty_parents
         for group in self._movable:
             for node in sorted(self.wanted[group].intersection(self._draining)):
                 if len(self.wanted[group]) > self.placements[group].replicas:
                     yield Move(group, node, None, Reason.DRAIN)
                 elif (target := self.best_target(group, node)) is not None:
                     yield Move(group, node, target, Reason.DRAIN)
+                elif group in empty and any(
+                    self.cluster.runs(group, other) for other in self.wanted[group] - {node}
+                ):
+                    yield Move(group, node, None, Reason.DRAIN)
 
     def surplus(self) -> Iterator[Move]:
         for group in self._movable:

@@ -142,6 +142,13 @@ def placement_status(
 
     `held` has the old replicas that stay for an archive, and `waits` says why planned moves do not start.
     """
+    empty, stuck = cluster.listed.empty_parents, cluster.stuck_parents
+    stuck_names = [cluster.listed.name_of(group) for group in stuck]
+    if (
+        stuck
+    ):  # these get only a warning, so that no drain and no wait for a settled placement depends on them
+        cluster = _without(cluster, set(stuck))
+        plan = [move for move in plan if cluster.listed.find(move.group)]
     listed, placements = cluster.listed, cluster.listed.placements
     sizes: dict[NodeId | None, Mapping[GroupId, int]] = {
         node.id: node.sizes for node in cluster.nodes.values()
@@ -175,6 +182,11 @@ def placement_status(
         *_fault_warnings(cluster, plan),
         *_stall_warnings(cluster, plan),
     ]
+    if stuck:
+        warnings.append(
+            f"events from before a split may be unreadable, because no majority of the replicas of "
+            f"{_abbreviated(stuck_names)} runs: no key is affected, and the cluster removes former shards by itself"
+        )
     if waiting := sorted({name_of(node) for nodes in held.values() for node in nodes}):
         warnings.append(
             f"old replicas stay on {', '.join(waiting)} until every archive has their logs: if no archiver runs, "
@@ -214,12 +226,21 @@ def placement_status(
                 listed.name_of(group), available, placement.replicas, _why_missing(cluster, group, placement)
             )
             for group, placement in placements.items()
-            if (available := cluster.available(group, placement)) < placement.replicas
+            if (available := cluster.available(group, placement)) < placement.replicas and group not in empty
         ),
         warnings=tuple(warnings),
         moves_per_minute=listed.policy.moves_per_minute,
         bytes_per_second=listed.policy.bytes_per_second,
         pinned=tuple(listed.name_of(group) for group, placement in placements.items() if placement.pinned),
+    )
+
+
+def _without(cluster: ClusterState, groups: set[GroupId]) -> ClusterState:
+    return msgspec.structs.replace(
+        cluster,
+        listed=cluster.listed.without(groups),
+        faults={key: fault for key, fault in cluster.faults.items() if key[0] not in groups},
+        stalls={group: stall for group, stall in cluster.stalls.items() if group not in groups},
     )
 
 

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from raftlog.core.group_list import MAX_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import GroupId, NodeId
 from raftlog.core.placement import Placement, PlacementChange, PlacementPolicy
+from raftlog.core.split import running_split
 from raftlog.core.topology import GroupName
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.node.placement.planner import (
@@ -43,12 +44,15 @@ def apply_change(
     )
     current, placements = listed.placements, dict[GroupId, Placement]()
     if change.machine:
-        for group in _groups_of(listed, change.machine):
-            placements[group.id] = replace(current[group.id], replicas=change.replicas)
+        if GroupName.parse(change.machine).number_suffix:
+            raise MachineNotChanged(
+                f"all shards have the same number of replicas: name {GroupName.parse(change.machine).layout}"
+            )
+        for group in _covered_by(listed, change.machine):
+            placements[group] = replace(current[group], replicas=change.replicas)
     if change.unpin:
-        named = [group for group in listed.groups if group.name == change.unpin and group.placement]
-        for group in named or _groups_of(listed, change.unpin):
-            placements[group.id] = replace(placements.get(group.id, current[group.id]), pinned=False)
+        for group in _covered_by(listed, change.unpin):
+            placements[group] = replace(placements.get(group, current[group]), pinned=False)
     cluster = replace(cluster, listed=listed.with_placements(placements, policy))
     if change.machine:
         check_capacity(cluster, change.replicas)
@@ -57,6 +61,9 @@ def apply_change(
     if change.move:
         moved = find_group(listed, change.move)
         placements[moved] = replace(_move(cluster, moved, change.source, change.target), pinned=True)
+        for child in _children_with_name_of(listed, moved):
+            if change.source in current[child].wanted and change.target not in current[child].wanted:
+                placements[child] = replace(_move(cluster, child, change.source, change.target), pinned=True)
     elif change.cancel:
         cancelled = find_group(listed, change.cancel)
         placements[cancelled] = _cancel(cluster, cancelled)
@@ -89,11 +96,33 @@ def check_capacity(cluster: ClusterState, replicas: int, added: int = 0) -> None
         )
 
 
+def _covered_by(listed: GroupList, name: str) -> list[GroupId]:
+    """Return the placed groups of a name, with a split's parents and children. Raises MachineNotChanged.
+
+    Future children inherit the placement of their parent.
+    """
+    groups = {group.id for group in listed.topology.storing(name)}
+    groups.update([child for group in groups for child in _children_with_name_of(listed, group)])
+    if (placed := sorted(filter(listed.placement_of, groups))) or running_split(listed.splits, name):
+        return placed
+    raise _not_placed(listed, name)
+
+
+def _children_with_name_of(listed: GroupList, group: GroupId) -> list[GroupId]:
+    """Return the started children of a parent whose name still stands for their keys, because its split runs."""
+    topology = listed.topology
+    return topology.heirs(group) if topology.is_parent(group) and topology[group].is_public else []
+
+
 def _groups_of(listed: GroupList, machine: str) -> list[ListedGroup]:
     if groups := [group for group in listed.groups if group.machine_name == machine and group.placement]:
         return groups
+    raise _not_placed(listed, machine)
+
+
+def _not_placed(listed: GroupList, machine: str) -> MachineNotChanged:
     names = ", ".join(dict.fromkeys(group.machine_name for group in listed.groups if group.placement))
-    raise MachineNotChanged(
+    return MachineNotChanged(
         f"the cluster has no placed state machine {machine!r}; those that were added with --replicas "
         f"or --shards are: {names or 'none'}"
     )
@@ -103,7 +132,7 @@ def _check_drain(cluster: ClusterState) -> None:
     remaining = [node for node in cluster.nodes.values() if node.id not in cluster.listed.policy.draining]
     dead = sorted(node.name for node in remaining if node.health is NodeHealth.DEAD)
     usable, note = len(remaining) - len(dead), f" (dead: {', '.join(dead)})" if dead else ""
-    for group in cluster.listed.groups:
+    for group in cluster.listed.without(cluster.listed.empty_parents).groups:
         if group.placement is not None and group.placement.replicas > usable:
             raise MachineNotChanged(
                 f"{group.machine_name} has {group.placement.replicas} replicas, and only {usable} nodes would remain"

@@ -7,7 +7,6 @@ last leader stopped, and only starts its timeouts again.
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 
 import msgspec
 from msgspec.structs import replace
@@ -15,7 +14,7 @@ from msgspec.structs import replace
 from raftlog.core.group_list import MAX_PLACED_GROUPS, MAX_SHARDS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.membership import Membership
-from raftlog.core.placement import DEFAULT_REPLICAS
+from raftlog.core.placement import DEFAULT_REPLICAS, replicas_in_place_of
 from raftlog.core.raft import Raft
 from raftlog.core.split import (
     KEEP_PARENTS,
@@ -28,10 +27,9 @@ from raftlog.core.split import (
 )
 from raftlog.core.topology import GroupName, machine_name_in
 from raftlog.machine.call_errors import CallError, CallFailed
-from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.division import unwrapped_class, why_not_divisible
-from raftlog.machine.groups import Groups, ListRevision, MachineNotChanged
+from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
@@ -53,6 +51,8 @@ _REPORT_TIMEOUTS = 3
 """Election timeouts for which the first parent waits until all running nodes have reported on their classes."""
 _QUIET_TIMEOUTS = 5
 """Election timeouts for which a step may wait before the reason is recorded for operators."""
+_LOST_TIMEOUTS = 60
+"""Election timeouts for which former members may still hand over a parent, before it counts as lost for good."""
 
 
 class _Waiting(Exception):
@@ -68,6 +68,8 @@ class _Progress(msgspec.Struct):
     served: Micros = 0
     """How long the newest children have had leaders."""
     failures: int = 0
+    is_sealed: bool = False
+    """Whether a node has begun to build the children in this attempt."""
 
 
 class SplitDriver:
@@ -102,7 +104,8 @@ class SplitDriver:
         """Begin to split a state machine, and return the split. The call is idempotent.
 
         Args:
-            replicas: the number of replicas of each shard, if the state machine is not placed yet. The default is 3.
+            replicas: the number of replicas of each shard, if the state machine is not placed yet. By default, the
+                shards tolerate as many failures as the cluster, if it has room for that.
             dry_run: only return the split that would begin.
             routes_of: returns the `Split.example_routes` of a class.
 
@@ -197,6 +200,12 @@ class SplitDriver:
             )
         if len(listed.placements) + shards > MAX_PLACED_GROUPS:
             raise MachineNotChanged(f"a cluster can have {MAX_PLACED_GROUPS:,} shards in total: use fewer")
+        if placement is None and not replicas:
+            voters = min(len(self._raft.state.membership.voters), _usable_nodes(cluster))
+            for count in range(replicas_in_place_of(voters), DEFAULT_REPLICAS, -2):
+                with suppress(MachineNotChanged):  # the plan warns if the cluster has room only for fewer
+                    check_capacity(cluster, count, added=count * shards)
+                    return count
         wanted = replicas or (DEFAULT_REPLICAS if placement is None else placement.replicas)
         initial = replicas or min(wanted, _usable_nodes(cluster))
         check_capacity(cluster, initial, added=initial * shards)
@@ -253,10 +262,10 @@ class SplitDriver:
         """Commit the next step of a split, if that step is due."""
         progress = self._progress.setdefault(split.first_child, _Progress())
         if progress.step != (step := (split.seals, split.attempt)):
-            progress.step, progress.waited, progress.served = step, 0, 0
+            progress.step, progress.waited, progress.served, progress.is_sealed = step, 0, 0, False
         progress.waited += elapsed
         if split.finished_at:
-            await self._remove_parents(listed, split)
+            await self._remove_parents(listed, split, progress)
         elif split.cluster != self._node.cluster_id and not split.seals:
             await self._cancel(listed, split, "the cluster was restored from a backup")
         elif split.cluster != self._node.cluster_id:
@@ -336,6 +345,18 @@ class SplitDriver:
         parent, voters = split.parents[len(split.seals)], attempt.membership.voters
         name, reports = listed.name_of(parent), self._reports_of(parent, voters.__contains__)
         current = {node: report for node, report in reports.items() if report.attempt == attempt.number}
+        if current and not progress.is_sealed:  # the wait for handlers must not use up the builders' time
+            progress.is_sealed, progress.waited = True, 0
+        if (
+            (placement := listed.placement_of(parent))
+            and placement.pinned
+            and set(placement.wanted) != set(voters)
+        ):
+            withdrawn = steps.update(listed, split, attempt=None)
+            await self._commit(
+                listed, withdrawn, f"{name} serves again until it is on the nodes that it is pinned to"
+            )
+            return
         builders: dict[BuiltChildren, list[NodeId]] = {}
         for node, report in current.items():
             if report.built is not None:
@@ -366,21 +387,50 @@ class SplitDriver:
             return
         withdrawn = steps.update(listed, split, attempt=None, problem=problem)
         await self._commit(listed, withdrawn, f"{problem}; it serves again until the next attempt", WARNING)
-        progress.failures += 1
+        # An attempt without a seal has cost the callers nothing, so it does not lengthen the backoff.
+        progress.failures = max(progress.failures + progress.is_sealed, 1)
 
-    async def _remove_parents(self, listed: GroupList, split: Split) -> None:
-        """Remove the parents of a finished split once they are old enough, and archives have their entries."""
+    async def _remove_parents(self, listed: GroupList, split: Split, progress: _Progress) -> None:
+        """Remove the parents of a finished split once they are old enough, and archives have their entries.
+
+        If a parent is lost for good, all go early, so that subscribers get an error instead of waiting for its events.
+        """
         assert split.first_parent != META_GROUP, "group 0 is never removed"
-        if self._node.clock.wall() < split.finished_at + split.keep_parents:
+        if not (lost := self._lost_parents(listed, split)):
+            progress.waited = 0
+        is_early = self._node.clock.wall() < split.finished_at + split.keep_parents
+        if is_early and progress.waited < _LOST_TIMEOUTS * self._timeout:
             return
-        reports_of = partial(self._reports_of, is_wanted=self._placer.cluster_state(listed).is_up)
+        cluster = self._placer.cluster_state(listed)
         for parent, seal in zip(split.parents, split.seals, strict=True):
-            indexes = [report.archived for report in reports_of(parent).values()]
-            if not indexes or any(index is not None and index < seal.index - 1 for index in indexes):
+            reports, placement = self._reports_of(parent, cluster.is_up), listed.placement_of(parent)
+            # A replica that never arrives has no entries to archive.
+            arriving = placement.incoming if placement and parent not in cluster.led else ()
+            indexes = [report.archived for node, report in reports.items() if node not in arriving]
+            if any(index is not None and index < seal.index - 1 for index in indexes):
                 return
-        await self._commit(
-            listed, steps.remove_parents(listed, split), f"removed the former shards of {split.name}"
-        )
+            if not indexes and not (
+                placement and all(cluster.is_lost(parent, node) for node in placement.nodes)
+            ):
+                return
+        text, removed = f"removed the former shards of {split.name}", steps.remove_parents(listed, split)
+        if is_early:
+            text += (
+                f" and their events early, because {listed.name_of(lost[0])} has lost its majority for good"
+            )
+        await self._commit(listed, removed, text, WARNING if is_early else {})
+
+    def _lost_parents(self, listed: GroupList, split: Split) -> list[GroupId]:
+        """Return the parents without a leader, half of whose nodes have left the cluster. A dead member may return."""
+        members = {member.id for member in self._placer.members}
+        deserted = [
+            parent
+            for parent in split.parents
+            if (placement := listed.placement_of(parent))
+            and 2 * len(members.intersection(placement.nodes)) <= len(placement.nodes)
+        ]
+        led = self._placer.cluster_state(listed).led if deserted else frozenset()
+        return [parent for parent in deserted if parent not in led]
 
     def _reports_of(self, parent: GroupId, is_wanted: Callable[[NodeId], bool]) -> dict[NodeId, ParentReport]:
         return {
@@ -398,9 +448,7 @@ class SplitDriver:
         self, old: GroupList, new: GroupList, text: str, fields: Mapping[str, object] = {}
     ) -> None:
         """Commit a step, and log `text`. Raises CallFailed if the list has changed meanwhile."""
-        (result,) = await self._machines.propose(encode_call(Groups.revise, ListRevision.between(old, new)))
-        if not decode_result(Groups.revise, result):
-            raise CallFailed("split", Refusal("the list of state machines has changed meanwhile: try again"))
+        await self._placer.revise(old, new)
         self._on_event(text, fields)
 
 

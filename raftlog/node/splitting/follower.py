@@ -1,7 +1,7 @@
 """`SplitFollower`: carries out on one node what the group list says about splits."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 
 from raftlog.core.group_list import GroupList
@@ -15,11 +15,12 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.builder import ChildBuilder
+from raftlog.node.splitting.handler_drain import HandlerDrain
 from raftlog.util.units import format_size
 
 _EARLY_CAMPAIGNS = 10
 _MAX_HANDLER_LAG = 5.0
-"""The age in seconds of a handler's oldest event above which a parent is not sealed. The seal waits for handlers."""
+"""The age in seconds of a handler's oldest event above which no attempt begins."""
 
 
 class SplitFollower:
@@ -44,6 +45,7 @@ class SplitFollower:
         self._class_obstacles: dict[tuple[GroupId, GroupId], str] = {}
         """The cached `_why_other_class`, by the split's first child and the parent."""
         self._proposing: set[GroupId] = set()
+        self._drains = defaultdict[GroupId, HandlerDrain](HandlerDrain)
         self._campaigns = Counter[GroupId]()
         self._is_running = False
 
@@ -95,6 +97,7 @@ class SplitFollower:
                 await asyncio.sleep(self._state.settings.heartbeat / 1e6)
         finally:
             self._is_running = False
+            self._drains.clear()
 
     def _follow(self, listed: GroupList) -> bool:
         """Take the steps that are due, and return whether more may follow."""
@@ -104,7 +107,7 @@ class SplitFollower:
             seal = replica.applier.seal
             has_seals |= _has_open_seal(listed, replica)
             change = next_seal_change(listed, cluster, group, seal) if replica.raft.leads else None
-            is_draining = change is not None and change.action is SealAction.SEAL
+            is_draining = self._must_drain(replica, change)
             if replica.proposals.handlers.is_draining != is_draining:
                 replica.proposals.handlers.is_draining = is_draining
                 replica.context.schedule_full_run()
@@ -120,6 +123,17 @@ class SplitFollower:
             if not listed.is_splitting or self._node.wal.snapshots.find(key[0]) is None:
                 del states[key]
         return has_seals or listed.is_splitting
+
+    def _must_drain(self, replica: Replica, change: SealChange | None) -> bool:
+        """Return whether a replica's commands must wait, so that the handlers can finish before a seal."""
+        drain, applier = self._drains[replica.group], replica.applier
+        if change is None or change.action is not SealAction.SEAL:
+            drain.interrupt()
+            return False
+        # Without an attempt, the children have the keys already, so no command may run here any more.
+        return not change.attempt or drain.must_pause(
+            applier.outbox, applier.applied.index, self._node.clock.monotonic()
+        )
 
     def _propose(self, replica: Replica, change: SealChange) -> None:
         group = replica.group

@@ -49,6 +49,7 @@ def start_children(
     parent = split.parents[len(split.seals)]
     membership = split.attempt.first_membership(built.versions, built.restored_at)
     old, children = listed.find(parent), []
+    is_pinned = bool(old and old.placement and old.placement.pinned)
     for number, (shard, child) in enumerate(split.children_of(parent).items()):
         placement = Placement.on(
             membership.voters,
@@ -68,7 +69,7 @@ def start_children(
                 shard=shard,
                 shards=split.shards,
                 # Without the floor, nodes that lack the first snapshot could elect a leader with an empty state.
-                placement=replace(placement, floor=built.seal),
+                placement=replace(placement, floor=built.seal, pinned=is_pinned),
                 shard_rules=() if shard else split.shard_rules,
                 birth=Birth(parent, built.seal, built.digests[number]),
                 is_first=old is None or old.is_first,
@@ -108,4 +109,4 @@ def repair_names(listed: GroupList) -> GroupList:
 def remove_parents(listed: GroupList, split: Split) -> GroupList:
     """Remove the parents of a finished split, with their events. Group 0 stays."""
     assert split.finished_at, f"the split of {split.name} is running"
-    return replace(listed, groups=tuple(group for group in listed.groups if split.seal_of(group.id) is None))
+    return listed.without(set(split.parents))

@@ -67,7 +67,10 @@ class SplitOperator:
         self._world.call_later(_REQUEST_POLL, self._begin_next)
         if not listed.is_splitting:
             shards, keep = self._wanted[0].shards, self._wanted[0].keep_parents or KEEP_PARENTS
-            self._send(lambda node: node.splits.begin(NAME, shards, keep_parents=keep))
+            # By default, five voters would all store every child, which could then neither move nor be drained.
+            is_placed = any(group.placement for group in listed.groups_of(NAME))
+            replicas = 0 if is_placed or len(self._world.first.membership.voters) < 5 else 3
+            self._send(lambda node: node.splits.begin(NAME, shards, replicas=replicas, keep_parents=keep))
 
     def _send(self, request: Callable[[ObservedNode], Coroutine[object, object, object]]) -> None:
         async def run(node: ObservedNode) -> None:
