@@ -12,7 +12,7 @@ from typing import Any, Generic, Literal, NamedTuple, TypeVar
 from google.protobuf.message import Message
 
 from raftlog.admin import codec
-from raftlog.admin.values import DividedParent, Joining
+from raftlog.admin.values import DividedParent, Joining, SplitUsage
 from raftlog.core.ids import ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.membership_change import Change
@@ -114,6 +114,16 @@ class DivideParent(NamedTuple):
     shards: int
     replicas: int
     group: GroupId
+    samples: tuple[bytes, ...] = ()
+
+
+class TrySplit(NamedTuple):
+    """A state machine, and what to do with the trial of its split."""
+
+    name: str
+    shards: int
+    begin: bool = False
+    end: bool = False
 
 
 class CancelSplit(NamedTuple):
@@ -266,6 +276,9 @@ DIVIDE_PARENT = AdminMethod(
     _by_name(DivideParent, pb.DivideParentRequest),
     _by_name(DividedParent, pb.DivideParentReply),
     timeout=660.0,  # longer than a fork may run
+)
+TRY_SPLIT = AdminMethod(
+    "TrySplit", _by_name(TrySplit, pb.TrySplitRequest), _by_name(SplitUsage, pb.TrySplitReply), timeout=9.0
 )
 CANCEL_SPLIT = AdminMethod(
     "CancelSplit",

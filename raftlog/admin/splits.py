@@ -1,14 +1,16 @@
-"""Plans, begins, follows and cancels the split of a state machine (`raftlog machine split`).
+"""Tries, plans, begins, follows and cancels the split of a state machine (`raftlog machine split`).
 
 The cluster drives a split by itself, so a caller that stops waiting changes nothing.
 """
 
 import asyncio
-from collections.abc import Callable
-from dataclasses import dataclass
+import logging
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 
 from raftlog.admin import Forbidden, Operator, Refused, Unreachable, methods
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
+from raftlog.admin.split_trials import ClusterUsage, ask_all_nodes
 from raftlog.admin.values import DividedParent, SplitStatus
 from raftlog.core.ids import GroupId
 from raftlog.core.split import KEEP_PARENTS
@@ -31,6 +33,7 @@ class SplitPlan:
     request: methods.SplitMachine
     split: SplitStatus
     parents: tuple[DividedParent, ...] = ()
+    usage: ClusterUsage = field(default_factory=ClusterUsage)
 
     @property
     def problem(self) -> str:
@@ -41,7 +44,25 @@ class SplitPlan:
 
     @property
     def warnings(self) -> list[str]:
-        return list(dict.fromkeys(warning for parent in self.parents for warning in parent.warnings))
+        """What would fail or change its meaning, according to the dry run. `usage.findings` has the trial's."""
+        warnings = (warning for parent in self.parents for warning in parent.warnings)
+        return list(dict.fromkeys((*warnings, *self.usage.features)))
+
+    @property
+    def unchecked(self) -> list[str]:
+        """What neither the dry run nor a trial could check."""
+        return list(dict.fromkeys(self._gaps())) if self.parents else []
+
+    def _gaps(self) -> Iterator[str]:
+        trials = self.usage.trials
+        unseen = set.intersection(*(set(parent.unseen) for parent in self.parents))
+        if names := sorted(unseen.difference(*(trial.seen for trial in trials))):
+            yield f"real calls of {', '.join(names)}, because there were none recently"
+        if not trials:
+            if names := sorted({name for parent in self.parents for name in parent.sampled}):
+                yield f"whether every call of {', '.join(names)} fits one shard"
+            yield "all but a sample of the calls, and reads from before a node's restart: --trial checks live calls"
+        yield from self.usage.gaps()
 
     @property
     def pause_seconds(self) -> float:
@@ -62,7 +83,8 @@ async def split_machine(
 ) -> SplitStatus:
     """Split a state machine into `shards` after a dry run, and wait until the split has finished.
 
-    The call is idempotent: a repeated call waits for the same split.
+    The call is idempotent: a repeated call waits for the same split. Findings and warnings are logged, and do not
+    stop the split: to decide on them, call `plan_split` and then `run_split`.
 
     Args:
         replicas: the number of nodes for each shard, if the state machine is not placed yet. The default is 3.
@@ -83,7 +105,42 @@ async def split_machine(
     plan = await plan_split(
         members, name, shards, replicas=replicas, keep_parents=keep_parents, timeout=timeout
     )
+    for warning in (*plan.usage.findings, *plan.warnings):
+        logging.getLogger("raftlog").warning("the split of %s: %s", plan.split.name, warning)
     return await run_split(members, plan, timeout=timeout, patience=patience, on_status=on_status)
+
+
+async def begin_trial(members: Members, name: str, shards: int, *, timeout: float = 30.0) -> ClusterUsage:
+    """Let all nodes check live calls against the rules for `shards`. No result changes.
+
+    `plan_split` returns the findings, and `end_trial` ends the trial. The call is idempotent, and raises like
+    `split_machine`. Nodes that do not respond are in the result's `failures`.
+
+    Example:
+        await begin_trial(members, "carts", 12)
+        ...
+        assert not (await plan_split(members, "carts", 12)).usage.findings
+    """
+    split = await _send(
+        members, methods.SplitMachine(name.strip().lower(), shards, 0, 0, dry_run=True), timeout
+    )
+    if split.state != "planned":
+        raise ChangeNotDone(
+            f"the split of {split.name} into {shards} shards is {split.state}, so it cannot be tried"
+        )
+    now = asyncio.get_running_loop().time
+    deadline = now() + timeout
+    while True:  # each request waits a few seconds for the node's copy
+        usage = await ask_all_nodes(members, methods.TrySplit(split.name, shards, begin=True))
+        if not usage.trials:
+            raise ChangeNotDone(f"no node has begun the trial: {'; '.join(usage.failures.values())}")
+        if now() >= deadline or not any(node.is_copying for node in usage.nodes.values()):
+            return usage
+
+
+async def end_trial(members: Members, name: str) -> ClusterUsage:
+    """End a state machine's trial on the nodes that respond, and return its last findings. The call is idempotent."""
+    return await ask_all_nodes(members, methods.TrySplit(name.strip().lower(), 0, end=True))
 
 
 async def plan_split(
@@ -103,13 +160,17 @@ async def plan_split(
         name.strip().lower(), shards, replicas, round(keep_parents * 1e6), dry_run=False
     )
     split, parents = await _send(members, request._replace(dry_run=True), timeout), list[DividedParent]()
-    for number in range(split.parents if split.state == "planned" else 0):
+    if split.state != "planned":
+        return SplitPlan(request, split)
+    usage = await ask_all_nodes(members, methods.TrySplit(split.name, shards))
+    for number in range(split.parents):
         on_progress(number, split.parents)
-        wanted = methods.DivideParent(request.name, shards, replicas, GroupId(split.first_parent + number))
+        group = GroupId(split.first_parent + number)
+        wanted = methods.DivideParent(request.name, shards, replicas, group, usage.samples_of(group))
         parents.append(await _divide(members, wanted, timeout))
         if parents[-1].problem:
             break
-    return SplitPlan(request, split, tuple(parents))
+    return SplitPlan(request, split, tuple(parents), usage)
 
 
 async def run_split(

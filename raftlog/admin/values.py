@@ -15,6 +15,7 @@ from raftlog.core.membership import MembershipAt
 from raftlog.core.ready import ChangeRefused, Proposed
 from raftlog.core.split import Split
 from raftlog.core.status import StatesCompared
+from raftlog.machine.split_risks import Finding
 
 
 class Joining(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,6 +119,48 @@ class DividedParent(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     """Why the state cannot be divided."""
     warnings: tuple[str, ...] = ()
+    unseen: tuple[str, ...] = ()
+    sampled: tuple[str, ...] = ()
+    """`DivisionReport` explains these two lists of methods."""
+
+
+class TrialRecord(msgspec.Struct, kw_only=True):
+    """One node's part of the trial of a split. The node stores this record."""
+
+    name: str
+    first_parent: GroupId
+    old_shards: int
+    shards: int
+    since: Micros
+    calls: int = 0
+    """The number of calls that the node has received for its replicas."""
+    seen: tuple[str, ...] = ()
+    """The methods that have run on a copy of the state."""
+    findings: tuple[Finding, ...] = ()
+
+    @property
+    def parents(self) -> list[GroupId]:
+        return [GroupId(self.first_parent + shard) for shard in range(self.old_shards or 1)]
+
+
+class CallSample(msgspec.Struct, frozen=True):
+    """An encoded call that a group has received recently."""
+
+    group: GroupId
+    body: bytes
+
+
+class SplitUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """What one node knows about the calls of a state machine that may be split."""
+
+    trial: TrialRecord | None = None
+    is_copying: bool = False
+    """Whether the trial still lacks a copy of a replica's state."""
+    backlog: int = 0
+    """The number of calls and log entries that the trial has yet to check."""
+    samples: tuple[CallSample, ...] = ()
+    features: tuple[str, ...] = ()
+    """A warning for each feature in use that a split would change."""
 
 
 class LeaderAt(msgspec.Struct, frozen=True):

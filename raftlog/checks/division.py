@@ -1,4 +1,4 @@
-"""Divides a disposable state as a split would, and verifies the children: on a node, and in `check_machine`.
+"""Divides a disposable state as a split would, and verifies the children: on a node, in a restore and in tests.
 
 Three kinds of evidence show a wrong division:
 
@@ -6,23 +6,26 @@ Three kinds of evidence show a wrong division:
 - A shard still has the data of other shards' keys.
 - A recent command, repeated in its shard, stores a `ByKey` entry that belongs to another shard.
 
-A `Copied` attribute that such a command changes is only a warning: it may be a total, or a counter for each shard.
+Whatever else recent or generated calls show in `ShadowShards` is a warning, because it may be intended.
 """
 
-import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from time import thread_time
-from typing import Any, Final
+from typing import Final
 from uuid import UUID
 
 import msgspec
 
 from raftlog.checks.command_log import CommandLog, entry_for
+from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, StepLimitReached
 from raftlog.checks.formatting import call_text, short_repr
-from raftlog.checks.generate.state_queries import queries_for
+from raftlog.checks.generate.state_calls import calls_for
+from raftlog.checks.shadow_shards import ShadowShards, own_calls
+from raftlog.checks.shard_results import ask, changed_values, is_equivalent
 from raftlog.core.entry import Command, encode_commands
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
@@ -36,21 +39,29 @@ from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.sharding import (
     MalformedCall,
     call_in,
-    fits_any_shard,
     keys_of,
-    merge_results,
     shard_of,
     why_not_shardable,
 )
-from raftlog.machine.state_machine import MACHINE, AnswerBeside, AnswerLater, StateMachine
+from raftlog.machine.split_risks import (
+    BOUND_SESSIONS,
+    EVENT_ORDER,
+    Risk,
+    is_ready_made,
+    routing_risk,
+    varying_names,
+)
+from raftlog.machine.state_machine import MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
-from raftlog.machine.values.object_fields import field_names
 from raftlog.util.text import describe_error
 
 _MAX_PROBES: Final = 1000
 _MAX_RESULT_BYTES: Final = 32 << 20
 _MAX_REPEATED: Final = 300
-"""The max number of recent commands that run again."""
+"""The max number of recent commands that run again, in all and for each method."""
+_GENERATED_PER_METHOD: Final = 20
+_MAX_STEPS: Final = 3_000_000
+"""The lines of the user's code that a call may execute. Another state or generated arguments could make it endless."""
 _NODE_SECONDS: Final = 3.0
 """The processor time for the parent's queries on a node, and again for repeating commands."""
 _CHECKED_SHARDS: Final = 6
@@ -77,6 +88,10 @@ class DivisionReport(msgspec.Struct, frozen=True):
     """The processor time of the division, without the verification."""
     size: int = 0
     """The bytes of the parent's snapshot."""
+    unseen: tuple[str, ...] = ()
+    """The user's methods of which no real call was checked."""
+    sampled: tuple[str, ...] = ()
+    """The methods in use whose checked calls fit one shard, although other calls may not."""
 
 
 def dry_run_division(
@@ -85,15 +100,17 @@ def dry_run_division(
     shards: int,
     recent: Sequence[bytes],
     *,
+    samples: Sequence[bytes] = (),
     clock: Callable[[], float] = thread_time,
 ) -> DivisionReport:
     """Divide a state into `children`, which are keyed by their numbers among all `shards`, and verify the result.
 
-    This destroys `copy`. `recent` has the bodies of recent commands, oldest first. Only a sample of the keys is
-    verified, so a report without a problem is no proof. `clock` returns seconds, and limits the sample.
+    This destroys `copy`. `recent` has the bodies of recent commands, oldest first, and `samples` has further
+    commands and queries that are in use. Only some keys and calls are verified, so a report without a problem is no
+    proof. `clock` returns seconds, and limits the work.
     """
     try:
-        return _DryRun(copy, children, shards, clock).run(recent)
+        return _DryRun(copy, children, shards, clock).run(recent, samples=samples)
     except NotDivisible as error:
         return DivisionReport(str(error))
 
@@ -107,7 +124,7 @@ def find_division_problem(
 ) -> str:
     """Divide the states in the middle and at the end of each log, and return the first problem, or "".
 
-    `on_warning` receives the warnings about `Copied` attributes, possibly several times each.
+    `on_warning` receives the warnings about `Copied` and `ByKey` attributes, possibly several times each.
     """
     if problem := why_not_shardable(machine) or why_not_divisible(machine):
         return problem
@@ -127,8 +144,9 @@ def find_division_problem(
                     return (
                         f"in a split into {_CHECKED_SHARDS} shards after {len(commands)} commands, {problem}"
                     )
-                for warning in dry_run.changed_copies.values():
-                    on_warning(warning)
+                for risk in dry_run.risks.values():
+                    if risk.kind != "result":  # generated calls pair keys with other keys' data
+                        on_warning(str(risk))
     return ""
 
 
@@ -149,7 +167,7 @@ class _Probe(msgspec.Struct):
 
 
 class _DryRun:
-    """One division with its verification. Only one child is restored at a time."""
+    """One division with its verification."""
 
     def __init__(
         self, parent: Applier, children: Mapping[int, GroupId], shards: int, clock: Callable[[], float]
@@ -163,18 +181,20 @@ class _DryRun:
         self._clock = clock
         self._warnings: dict[str, str] = {}
         """One warning for each subject."""
-        self._varying = {
-            name for base in self._class.__mro__ for name in vars(base).get("varies_with_shards", ())
-        }
-        self._copied = [name for name in attributes_marked(self._class, Copied) if name not in self._varying]
-        self.changed_copies: dict[str, str] = {}
-        """A warning for each `Copied` attribute that a command with a key has changed."""
+        self._varying = varying_names(self._class)
+        self.risks: dict[tuple[str, str], Risk] = {}
+        """The first risk of each subject and kind that repeated or generated calls have shown."""
+        self._used: dict[Call, None] = {}
 
-    def run(self, recent: Sequence[bytes], queries: Sequence[bytes] = ()) -> DivisionReport:
+    def run(
+        self, recent: Sequence[bytes], queries: Sequence[bytes] = (), samples: Sequence[bytes] = ()
+    ) -> DivisionReport:
         parent, seconds = self._parent, 0.0
         states: dict[GroupId, ChildState] = {}
+        self._warn_of_features()
         parent.rewind_as_child(parent.group)  # drops the unhandled events, for which a real split waits
         commands = self._route(recent)[-_MAX_REPEATED:]
+        self._route(samples)
         self._warn_of_timers()
         try:
             pieces = list(parent.write(parent.capture()))
@@ -187,6 +207,7 @@ class _DryRun:
                 states |= {child.group: child for child in division.of_copy(copy, part)}
                 seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
+            unseen = () if problem else self._try_calls(pieces, states, [*recent, *samples])
         except NotDivisible:
             raise
         except USER_ERRORS as error:
@@ -195,33 +216,36 @@ class _DryRun:
             )
             return DivisionReport(problem, tuple(self._warnings.values()))
         sizes = tuple(sum(map(len, states[group].pieces)) for _, group in sorted(self._children.items()))
-        warnings = *self._warnings.values(), *self.changed_copies.values()
-        return DivisionReport(problem, warnings, sizes, seconds, sum(map(len, pieces)))
+        warnings = *self._warnings.values(), *map(str, self.risks.values())
+        sampled = tuple(
+            call.where
+            for call in self._used
+            if call.shard_rule and len(call.shard_rule.paths) != 1 and call.where not in self._warnings
+        )
+        return DivisionReport(problem, warnings, sizes, seconds, sum(map(len, pieces)), unseen, sampled)
 
     # -- before the division
 
     def _route(self, recent: Sequence[bytes]) -> list[tuple[int, bytes]]:
-        """Return the commands that belong to one child, each with its shard, and warn of those without a shard."""
+        """Return the calls that belong to one child, each with its shard, and warn of those without a shard."""
         routed = []
         for body in recent:
-            try:
-                call = call_in(self._class, body)
-            except MalformedCall:
-                continue
-            try:
-                shard = shard_of(call, body, self._shards)
-            except MalformedCall:
-                continue
-            except NotShardable as error:
-                self._warnings[call.where] = f"a recent call of {call.where} would be rejected: {error}"
-                continue
-            if shard is not None and shard in self._children:
-                routed.append((shard, body))
-            elif shard is None and not fits_any_shard(call, body):
-                self._warnings[call.where] = (
-                    f"a recent call of {call.where} has no shard key: use call_all_shards, or name a shard"
-                )
+            with suppress(NotShardable):
+                self._used[call := call_in(self._class, body)] = None
+                if risk := routing_risk(self._class, call, body, self._shards):
+                    self._warnings[call.where] = f"a recent call of {risk}"
+                elif (shard := shard_of(call, body, self._shards)) is not None and shard in self._children:
+                    routed.append((shard, body))
         return routed
+
+    def _warn_of_features(self) -> None:
+        parent = self._parent
+        for risk, is_used in (
+            (BOUND_SESSIONS, parent.sessions.has_bindings),
+            (EVENT_ORDER, parent.outbox.queues),
+        ):
+            if is_used:
+                self._warnings[risk.subject] = str(risk)
 
     def _warn_of_timers(self) -> None:
         counts = Counter[Call]()
@@ -231,8 +255,7 @@ class _DryRun:
                 if call.shard_rule is None or not call.shard_rule.paths:
                     counts[call] += shard_of(call, timer.call, self._shards) is None
         for call, count in counts.items():
-            method = getattr(self._class, call.ids[0], None)
-            if count and not getattr(method, "__module__", "").startswith("statemachines."):
+            if count and not is_ready_made(self._class, call):
                 self._warnings[f"timer {call.where}"] = (
                     f"timers for {call.where} ({count:,} pending) have no shard key, so each will run in every new "
                     "shard: add shard_by to the method if it must run once"
@@ -256,7 +279,7 @@ class _DryRun:
         keys = [key for _, body in commands for key in keys_of(call_in(self._class, body), body)]
         queries = [(method.call, body) for body in given if (method := machine.method_in(body))]
         deadline, size = self._clock() + _NODE_SECONDS, 0
-        for number, (call, body) in enumerate([*queries, *queries_for(machine, calls, keys)]):
+        for number, (call, body) in enumerate([*queries, *calls_for(machine, calls, keys)]):
             if number >= len(calls) and (self._clock() > deadline or size > _MAX_RESULT_BYTES):
                 return
             try:
@@ -266,9 +289,9 @@ class _DryRun:
             if call not in calls or (call.merge is None if shard is None else shard not in self._children):
                 continue
             # A query may read a clock, or reject arguments that no client would send.
-            if (before := _ask(parent, body)).kind in (Kind.OK, Kind.ERROR) and before == _ask(parent, body):
+            if (before := ask(parent, body)).kind in (Kind.OK, Kind.ERROR) and before == ask(parent, body):
                 size += len(before.body)
-                depends = shard is not None and before != _ask(parent, _with_unused_keys(call, body))
+                depends = shard is not None and before != ask(parent, _with_unused_keys(call, body))
                 yield _Probe(call, body, shard, before, depends)
 
     # -- after the division
@@ -283,23 +306,72 @@ class _DryRun:
             child = self._restore(group, states[group].pieces)
             for probe in probes:
                 if probe.shard in (None, shard):
-                    probe.after[shard] = _ask(child, probe.body)
+                    probe.after[shard] = ask(child, probe.body)
                 else:
-                    probe.copies += _ask(child, probe.body) == probe.before
+                    probe.copies += ask(child, probe.body) == probe.before
             yield from self._find_misplaced(child, shard, [body for own, body in commands if own == shard])
         for probe in probes:
             yield from self._compare(probe)
         if has_hook(self._class):
             yield from self._find_leftovers(probes, [body for _, body in commands])
-        if self._copied:  # a total may count only new keys, and the children have seen these commands before
-            self._parent.reset()
-            self._repeat(self._parent, [body for _, body in commands])
+
+    def _try_calls(
+        self, pieces: Sequence[bytes], states: Mapping[GroupId, ChildState], bodies: Sequence[bytes]
+    ) -> tuple[str, ...]:
+        """Run real calls in `ShadowShards`, and generate calls of the other methods. Return those other methods."""
+        if not (methods := own_calls(self._class)):
+            return ()
+        # The newest call of each method comes first, so that a frequent method cannot use up the time.
+        ages, calls = Counter[Call](), []
+        for position, body in reversed(list(enumerate(dict.fromkeys(bodies)))):
+            with suppress(MalformedCall):
+                ages[call := call_in(self._class, body)] += 1
+                if ages[call] <= _MAX_REPEATED:
+                    calls.append((ages[call], position, call, body))
+        # A command may do nothing on a state that has seen it before, so start from an empty state too.
+        self._parent.reset()
+        self._run_calls(self._parent, {}, [each[2:] for each in reversed(calls)])
+        whole = self._restore(self._parent.group, pieces)
+        children = {
+            shard: self._restore(group, states[group].pieces) for shard, group in self._children.items()
+        }
+        seen = self._run_calls(whole, children, [each[2:] for each in sorted(calls)])
+        unseen = [call for call in methods if call.where not in seen]
+        assert isinstance(whole.machine, Machine), "only a `Machine` is divisible"
+        if whole.stopped is None and (keyed := [call for call in unseen if call.shard_rule]):
+            generated = list(islice(calls_for(whole.machine, keyed, ()), _GENERATED_PER_METHOD * len(keyed)))
+            self._run_calls(whole, {}, generated, " (a generated call)")
+        return tuple(call.where for call in unseen)
+
+    def _run_calls(
+        self,
+        whole: Applier,
+        children: Mapping[int, Applier],
+        calls: Sequence[tuple[Call, bytes]],
+        note: str = "",
+    ) -> set[str]:
+        """Collect the risks of calls until the time is up, and return the methods that have run."""
+
+        def add_risk(risk: Risk, body: bytes) -> None:
+            self.risks.setdefault((risk.subject, risk.kind), risk._replace(text=risk.text + note))
+
+        shadow, deadline = (
+            ShadowShards(whole, children, self._shards, add_risk),
+            self._clock() + _NODE_SECONDS,
+        )
+        with suppress(CommandTimeout, StepLimitReached, ApplyStopped):
+            for call, body in calls:
+                run = partial(shadow.query, body) if call.is_query else partial(_apply, whole, body)
+                StepCounter().run(run, _MAX_STEPS)
+                if self._clock() > deadline:
+                    break
+        return shadow.seen
 
     def _find_misplaced(self, child: Applier, shard: int, commands: Sequence[bytes]) -> Iterator[str]:
         """Repeat a shard's commands, and report the `ByKey` entries that they store under keys of other shards."""
         names = attributes_marked(self._class, ByKey) if commands else ()
         earlier = {name: set(getattr(child.machine, name, None) or ()) for name in names}
-        self._repeat(child, commands if names or self._copied else ())
+        self._repeat(child, commands if names else ())
         for name in names:
             for key in getattr(child.machine, name, None) or ():
                 if key not in earlier[name] and (own := shard_of_key(key, self._shards)) != shard:
@@ -310,29 +382,19 @@ class _DryRun:
 
     def _compare(self, probe: _Probe) -> Iterator[str]:
         call, results = probe.call, list(probe.after.values())
-        if probe.shard is not None:
-            # A generated call may pair a key with another key's data, as in `order(user, id)`.
-            is_foreign = probe.copies and not probe.depends_on_key and not _takes_only_key(call)
-            if is_foreign or results[0] == probe.before:
-                return
-            before, after = _value_of(call, probe.before), _value_of(call, results[0])
-        else:
-            before, after = _merged(probe, [probe.before]), _merged(probe, results)
-            # The order of the shards may break a tie.
-            orders = (
-                [*results[at:], *results[:at]] for at, each in enumerate(results) if each == probe.before
-            )
-            if isinstance(before, _Failure) or any(
-                _is_equivalent(before, _merged(probe, order)) for order in orders
-            ):
-                return
-        if _is_equivalent(before, after):
+        # A generated call may pair a key with another key's data, as in `order(user, id)`.
+        if probe.copies and not probe.depends_on_key and not _takes_only_key(call):
             return
+        if (
+            values := changed_values(call, probe.body, probe.before, results, is_merged=probe.shard is None)
+        ) is None:
+            return
+        before, after = values
         change = (
             f"{call_text(self._parent.machine, probe.body)} returns {short_repr(before)} before the split and "
             f"{short_repr(after)} after it"
         )
-        if probe.shard is None and _is_equivalent(before, after, any_selection=True):
+        if probe.shard is None and is_equivalent(before, after, any_selection=True):
             self._warnings[call.where] = (
                 f"{change}: make sure that only ties or the order of the keys cause this"
             )
@@ -345,7 +407,7 @@ class _DryRun:
         with_data = [
             (probe, initial)
             for probe in probes
-            if probe.depends_on_key and (initial := _ask(blank, probe.body)) != probe.before
+            if probe.depends_on_key and (initial := ask(blank, probe.body)) != probe.before
         ]
         divided = {probe.call for probe, _ in with_data if not probe.copies}
         leftovers = [(probe, initial) for probe, initial in with_data if probe.call not in divided]
@@ -353,7 +415,7 @@ class _DryRun:
         self._repeat(blank, commands if leftovers else ())
         for probe, initial in leftovers:
             text = f"other shards also keep the data of {call_text(blank.machine, probe.body)}"
-            if _ask(blank, probe.body) != initial:
+            if ask(blank, probe.body) != initial:
                 yield f"{text}: keep_keys must remove the keys that it does not own, and call an inherited keep_keys"
             elif not attributes_marked(self._class, Copied):
                 self._warnings[probe.call.where] = f"{text}: remove the data in keep_keys, or mark it Copied"
@@ -364,26 +426,17 @@ class _DryRun:
         return applier
 
     def _repeat(self, applier: Applier, commands: Sequence[bytes]) -> None:
-        """Apply commands that have a key, and note the `Copied` attributes that they change."""
-
-        def digest(name: str) -> int:
-            return hash(repr(getattr(applier.machine, name, None)))
-
-        before = {name: digest(name) for name in self._copied if commands}
+        applier.intercept_calls(lambda method, *arguments: method(*arguments))
         deadline = self._clock() + _NODE_SECONDS / len(self._children)
         for body in commands:
-            payload = encode_commands([Command(0, 0, 0, MACHINE, applier.versions.command_version, body)])
-            applier.apply(entry_for(applier, applier.applied.index + 1, applier.log_time, payload))
+            _apply(applier, body)
             if self._clock() > deadline:
                 break
-        for name, earlier in before.items():
-            if digest(name) != earlier:
-                self.changed_copies[name] = (
-                    f"{self._class.__name__}.{name} is marked Copied, but a command with a shard key changes it, so "
-                    "the copies will drift apart, a total will count repeatedly, and ids will repeat across shards: "
-                    "remove the mark, and divide it in keep_keys. If each shard should have its own value, set "
-                    f"varies_with_shards = ({name!r},) in the class"
-                )
+
+
+def _apply(applier: Applier, body: bytes) -> None:
+    payload = encode_commands([Command(0, 0, 0, MACHINE, applier.versions.command_version, body)])
+    applier.apply(entry_for(applier, applier.applied.index + 1, applier.log_time, payload))
 
 
 def _is_shardable(machine: type[StateMachine], body: bytes) -> bool:
@@ -408,64 +461,3 @@ def _with_unused_keys(call: Call, body: bytes) -> bytes:
     for key in keys_of(call, body):
         body = body[:start] + body[start:].replace(encode(key), encode(unused.get(type(key), key)), 1)
     return body
-
-
-def _ask(applier: Applier, body: bytes) -> Result:
-    try:
-        return applier.query(body)
-    except AnswerBeside as slow:
-        return slow.work()
-    except AnswerLater:
-        return Result(Kind.FAILED, b"")
-
-
-# -- results
-
-
-class _Failure(str):
-    """Describes a query that returned no value."""
-
-    __slots__ = ()
-    __repr__ = str.__str__
-
-
-def _value_of(call: Call, result: Result) -> object:
-    try:
-        if result.kind is Kind.OK:
-            return call.decode_result(result.body)
-        return _Failure(repr(call.decode_error(result.body)) if result.kind is Kind.ERROR else "an exception")
-    except ValueError as error:
-        return _Failure(describe_error(error))
-
-
-def _merged(probe: _Probe, results: Sequence[Result]) -> object:
-    try:
-        return _value_of(probe.call, merge_results(probe.call, probe.body, results))
-    except USER_ERRORS as error:
-        return _Failure(describe_error(error))
-
-
-def _is_equivalent(before: Any, after: Any, *, any_selection: bool = False) -> bool:
-    """Compare results except for order and rounding. With `any_selection`, as many other items are accepted too."""
-
-    def all_equivalent(pairs: Iterable[tuple[object, object]]) -> bool:
-        return all(_is_equivalent(*pair, any_selection=any_selection) for pair in pairs)
-
-    if before == after or type(before) is not type(after):
-        return bool(before == after)
-    if isinstance(before, float):
-        return math.isclose(before, after, abs_tol=1e-9) or (math.isnan(before) and math.isnan(after))
-    if names := field_names(type(before)):
-        return all_equivalent((getattr(before, name), getattr(after, name)) for name in names)
-    if not isinstance(before, dict | list | tuple | set | frozenset) or len(before) != len(after):
-        return False
-    if isinstance(before, dict):
-        if before.keys() != after.keys():
-            return any_selection
-        return all_equivalent((value, after[key]) for key, value in before.items())
-    # A tuple is usually a record, such as a count and a sum.
-    return (
-        (any_selection and not isinstance(before, tuple))
-        or all_equivalent(zip(before, after, strict=True))
-        or all_equivalent(zip(sorted(before, key=repr), sorted(after, key=repr), strict=True))
-    )

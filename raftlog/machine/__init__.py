@@ -19,6 +19,7 @@ Encoding calls:
 - `shard_key`, `sharding`: the shard of a key and of a call, and which classes can be sharded.
 - `key_routes`: the keys of a call in a form that two classes can compare.
 - `division`, `seal`: how a class's state divides in a split, and the seal that freezes the state meanwhile.
+- `split_risks`: what a split would break.
 - `directory`, `naming`: the state machines of a cluster and their names.
 - `ready_made`: when each method of a ready-made state machine appeared, which decides who gets a call.
 

@@ -221,6 +221,11 @@ class Sessions(Machine):
         first = self._expiry.first()
         return None if first is None else first.due
 
+    @property
+    def has_bindings(self) -> bool:
+        """Whether the state machine may have bound something to an open session."""
+        return any(session.bound for session in self._sessions.values())
+
     def pop_ended(self) -> Sequence[int]:
         """Return the ids of the sessions that have ended since the last call, in order."""
         ended, self._ended = self._ended, []

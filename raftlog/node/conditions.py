@@ -20,6 +20,7 @@ class Problem(StrEnum):
     CODE_NOT_IN_FORCE = auto()
     CODE_REJECTED = auto()
     FENCED = auto()
+    KEY_MISPLACED = auto()
     LOG_INCOMPLETE = auto()
     MIGRATION_FAILED = auto()
     NOT_APPLYING = auto()
@@ -70,6 +71,7 @@ class Notice(StrEnum):
     FRONT_END = auto()
     INTERNAL_ERRORS = auto()
     LAYOUT_DIFFERS = auto()
+    SPLIT_TRIAL = auto()
     STARTING = auto()
     SUBSCRIBER_LIMIT = auto()
 

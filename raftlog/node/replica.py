@@ -76,6 +76,8 @@ from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.snapshots.transfer import SnapshotFetcher
+from raftlog.node.splitting.call_samples import CallSamples
+from raftlog.node.splitting.misplaced_keys import MisplacedKeys
 from raftlog.node.state_comparison import StateDigests
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent
@@ -239,6 +241,8 @@ class Replica:
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
         )
         self.quota = QuotaWatch(group, self.applier, context.skipped_checks)
+        self.call_samples = CallSamples(newest.newest)
+        self._misplaced_keys = MisplacedKeys(context, self.apply_queue, on_event)
         self.reporters: Sequence[Reporter] = (
             self.apply_queue,
             self.deployer,
@@ -248,6 +252,7 @@ class Replica:
             self.proposals.handlers,
             self.quota,
             self.timer_schedule,
+            self._misplaced_keys,
         )
         """The components whose conditions operators see."""
         # The progress that the replica remembers between runs.
@@ -498,6 +503,8 @@ class Replica:
         if self.raft.state.fetching is None:
             self.replay.after_fetch()
         self._take_snapshot(now)
+        if self._misplaced_keys.is_enabled:
+            self._misplaced_keys.scan_if_changed()
         self.proposals.expire_overdue(now)
         self.transfer.answer_when_ended(now)
         if (due := self._reads.deadline) is not None and now >= due:
@@ -700,6 +707,8 @@ class Replica:
             self.replay.record(entries)
         if self._state_recorder.is_enabled:
             self._state_recorder.on_applied(entries, now)
+        if self._misplaced_keys.is_enabled:
+            self._misplaced_keys.on_applied(entries)
 
     def accept_replay(self) -> list[str]:
         """Accept a replay that differs from what was acknowledged, and return a description of each difference."""

@@ -828,11 +828,16 @@ class DivideParentRequest(_message.Message):
     SHARDS_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
+    SAMPLES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """as in SplitMachineRequest"""
     shards: _builtins.int
     replicas: _builtins.int
     group: _builtins.int
+    @_builtins.property
+    def samples(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """encoded calls to try, from TrySplitReply"""
+
     def __init__(
         self,
         *,
@@ -840,10 +845,11 @@ class DivideParentRequest(_message.Message):
         shards: _builtins.int = ...,
         replicas: _builtins.int = ...,
         group: _builtins.int = ...,
+        samples: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "replicas", b"replicas", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["group", b"group", "name", b"name", "replicas", b"replicas", "samples", b"samples", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -860,6 +866,8 @@ class DivideParentReply(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
     SIZE_FIELD_NUMBER: _builtins.int
+    UNSEEN_FIELD_NUMBER: _builtins.int
+    SAMPLED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     seconds: _builtins.float
     problem: _builtins.str
@@ -876,6 +884,14 @@ class DivideParentReply(_message.Message):
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def unseen(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the methods of which no real call was checked"""
+
+    @_builtins.property
+    def sampled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the methods in use whose other calls may span shards"""
+
     def __init__(
         self,
         *,
@@ -886,14 +902,189 @@ class DivideParentReply(_message.Message):
         problem: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         size: _builtins.int = ...,
+        unseen: _abc.Iterable[_builtins.str] | None = ...,
+        sampled: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "problem", b"problem", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "problem", b"problem", "sampled", b"sampled", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "unseen", b"unseen", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DivideParentReply: _TypeAlias = DivideParentReply  # noqa: Y015
+
+@_typing.final
+class TrySplitRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SHARDS_FIELD_NUMBER: _builtins.int
+    BEGIN_FIELD_NUMBER: _builtins.int
+    END_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    shards: _builtins.int
+    begin: _builtins.bool
+    end: _builtins.bool
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        shards: _builtins.int = ...,
+        begin: _builtins.bool = ...,
+        end: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "end", b"end", "name", b"name", "shards", b"shards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrySplitRequest: _TypeAlias = TrySplitRequest  # noqa: Y015
+
+@_typing.final
+class TrySplitReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Finding(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        SUBJECT_FIELD_NUMBER: _builtins.int
+        KIND_FIELD_NUMBER: _builtins.int
+        TEXT_FIELD_NUMBER: _builtins.int
+        COUNT_FIELD_NUMBER: _builtins.int
+        CLIENTS_FIELD_NUMBER: _builtins.int
+        LAST_AT_FIELD_NUMBER: _builtins.int
+        GROUP_FIELD_NUMBER: _builtins.int
+        IS_REPLICATED_FIELD_NUMBER: _builtins.int
+        subject: _builtins.str
+        """a method, attribute or feature"""
+        kind: _builtins.str
+        text: _builtins.str
+        count: _builtins.int
+        last_at: _builtins.int
+        """microseconds since 1970"""
+        group: _builtins.int
+        is_replicated: _builtins.bool
+        """every replica of the group counts the same calls"""
+        @_builtins.property
+        def clients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+        def __init__(
+            self,
+            *,
+            subject: _builtins.str = ...,
+            kind: _builtins.str = ...,
+            text: _builtins.str = ...,
+            count: _builtins.int = ...,
+            clients: _abc.Iterable[_builtins.str] | None = ...,
+            last_at: _builtins.int = ...,
+            group: _builtins.int = ...,
+            is_replicated: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["clients", b"clients", "count", b"count", "group", b"group", "is_replicated", b"is_replicated", "kind", b"kind", "last_at", b"last_at", "subject", b"subject", "text", b"text"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Trial(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAME_FIELD_NUMBER: _builtins.int
+        FIRST_PARENT_FIELD_NUMBER: _builtins.int
+        OLD_SHARDS_FIELD_NUMBER: _builtins.int
+        SHARDS_FIELD_NUMBER: _builtins.int
+        SINCE_FIELD_NUMBER: _builtins.int
+        CALLS_FIELD_NUMBER: _builtins.int
+        SEEN_FIELD_NUMBER: _builtins.int
+        FINDINGS_FIELD_NUMBER: _builtins.int
+        name: _builtins.str
+        first_parent: _builtins.int
+        old_shards: _builtins.int
+        shards: _builtins.int
+        since: _builtins.int
+        """microseconds since 1970"""
+        calls: _builtins.int
+        @_builtins.property
+        def seen(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """the methods that have run on a copy of the state"""
+
+        @_builtins.property
+        def findings(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrySplitReply.Finding]: ...
+        def __init__(
+            self,
+            *,
+            name: _builtins.str = ...,
+            first_parent: _builtins.int = ...,
+            old_shards: _builtins.int = ...,
+            shards: _builtins.int = ...,
+            since: _builtins.int = ...,
+            calls: _builtins.int = ...,
+            seen: _abc.Iterable[_builtins.str] | None = ...,
+            findings: _abc.Iterable[Global___TrySplitReply.Finding] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "findings", b"findings", "first_parent", b"first_parent", "name", b"name", "old_shards", b"old_shards", "seen", b"seen", "shards", b"shards", "since", b"since"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class Sample(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        GROUP_FIELD_NUMBER: _builtins.int
+        BODY_FIELD_NUMBER: _builtins.int
+        group: _builtins.int
+        body: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            group: _builtins.int = ...,
+            body: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "group", b"group"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TRIAL_FIELD_NUMBER: _builtins.int
+    IS_COPYING_FIELD_NUMBER: _builtins.int
+    BACKLOG_FIELD_NUMBER: _builtins.int
+    SAMPLES_FIELD_NUMBER: _builtins.int
+    FEATURES_FIELD_NUMBER: _builtins.int
+    is_copying: _builtins.bool
+    """the trial still lacks a copy of the state"""
+    backlog: _builtins.int
+    """calls and log entries that wait to be checked"""
+    @_builtins.property
+    def trial(self) -> Global___TrySplitReply.Trial:
+        """absent without a trial"""
+
+    @_builtins.property
+    def samples(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrySplitReply.Sample]: ...
+    @_builtins.property
+    def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """warnings about features in use"""
+
+    def __init__(
+        self,
+        *,
+        trial: Global___TrySplitReply.Trial | None = ...,
+        is_copying: _builtins.bool = ...,
+        backlog: _builtins.int = ...,
+        samples: _abc.Iterable[Global___TrySplitReply.Sample] | None = ...,
+        features: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["trial", b"trial"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog", b"backlog", "features", b"features", "is_copying", b"is_copying", "samples", b"samples", "trial", b"trial"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TrySplitReply: _TypeAlias = TrySplitReply  # noqa: Y015
 
 @_typing.final
 class CancelSplitRequest(_message.Message):

@@ -36,6 +36,7 @@ from raftlog.admin.values import (
     RunningClass,
     SnapshotProgress,
     SplitStatus,
+    SplitUsage,
 )
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
@@ -62,7 +63,8 @@ from raftlog.server.archive_service import ArchiveService
 from raftlog.server.build_info import runtime_versions
 from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
-from raftlog.server.split_dry_run import dry_run_parent
+from raftlog.server.splitting.dry_run import dry_run_parent
+from raftlog.server.splitting.trials import SplitTrials
 from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
 from raftlog.server.upgrade_check import STARTUP_CHECKS
 from raftlog.storage.snapshots.manifest import encode_manifest
@@ -96,6 +98,11 @@ class Administration(Protocol):
     @property
     def archives(self) -> ArchiveRegistry:
         """The node's registry of the cluster's archives."""
+        ...
+
+    @property
+    def split_trials(self) -> SplitTrials:
+        """The running node's trials of splits."""
         ...
 
     @property
@@ -330,14 +337,30 @@ class OperatorService:
             listed = node.machines.listed if dry_run else await node.machines.changeable_list()
         return SplitStatus.of(split, listed, has_begun=not dry_run or split in listed.splits)
 
-    async def divide_parent(self, name: str, shards: int, *, replicas: int, group: GroupId) -> DividedParent:
+    async def divide_parent(
+        self, name: str, shards: int, *, replicas: int, group: GroupId, samples: Sequence[bytes] = ()
+    ) -> DividedParent:
         """Try a split on a copy of one parent's state."""
         async with self._dividing:
             with _translate_machine_errors():
                 split = await self._node().splits.begin(name, shards, replicas=replicas, dry_run=True)
             if group not in split.parents[len(split.seals) :]:
                 raise CallRefused(Code.FAILED_PRECONDITION, f"group {group} has no keys of {name}: try again")
-            return await dry_run_parent(self._node(group).replica(group), split)
+            return await dry_run_parent(self._node(group).replica(group), split, samples)
+
+    async def try_split(self, name: str, shards: int, *, begin: bool, end: bool) -> SplitUsage:
+        """Return what this node knows about a state machine's calls, after beginning or ending a trial if asked to."""
+        node = self._node()
+        trials = self._server.split_trials
+        if end:
+            return SplitUsage(trial=await trials.end(name))
+        if begin:
+            with _translate_machine_errors():
+                await trials.begin(await node.splits.begin(name, shards, dry_run=True))
+        topology = node.machines.directory.topology
+        if not (groups := topology.layout(name)):
+            raise CallRefused(Code.NOT_FOUND, topology.why_unknown(name))
+        return await trials.usage([group.id for group in groups])
 
     async def cancel_split(self, name: str) -> None:
         """Cancel a split none of whose children have started."""

@@ -42,6 +42,7 @@ def service_conditions(context: ServerContext, node: Node, advertised: str) -> I
         machines.listed, machines.first_machine.name, options.shards, options.replicas
     ):
         yield Condition(Notice.LAYOUT_DIFFERS, difference)
+    yield from context.split_trials.conditions()
     if context.events is not None:
         yield from context.events.conditions()
     for warning in filter(None, context.front_end_warnings.values()):

@@ -28,6 +28,7 @@ from raftlog.server.ports import DiskSpace, Ports
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.server.services.subscriptions import EventService
+from raftlog.server.splitting.trials import SplitTrials
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.tls_reload import OutgoingTls, ServerTls
@@ -80,6 +81,8 @@ class ServerContext:
     """The checks that the server or its node could not run."""
     dispatcher: Dispatcher = field(init=False, repr=False)
     """Admits and runs the calls of every entrance. Set once the node runs."""
+    split_trials: SplitTrials = field(init=False, repr=False)
+    """Set once the node runs."""
     gateway: Gateway = field(init=False, repr=False)
     """Forwards calls of placed groups. Set once the node runs."""
 

@@ -8,6 +8,7 @@ from raftlog.admin.values import Invitation
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
 from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.server.archive_registry import FILE as ARCHIVES_FILE
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.errors import CannotServe
 from raftlog.server.options import ServeOptions
@@ -44,6 +45,8 @@ class DataDirectory:
         self.skipped: Skipped = ()
         self._identity_lock = asyncio.Lock()
         self.archives = ArchiveRegistry(self.disk, clock)
+        self.first_names: list[str] = []
+        """The files that the directory had when it was opened."""
         self.restored: Restored | None = None
         """The state restored from a backup, with which the node will start its new cluster."""
 
@@ -56,7 +59,9 @@ class DataDirectory:
         self.identity = await load_or_create(self.disk, self._clock)
         self.new_addresses = await load_new_addresses(self.disk)
         self.skipped = await load_all_skipped(self.disk)
-        await self.archives.load()
+        self.first_names = await self.disk.names()
+        if ARCHIVES_FILE in self.first_names:
+            await self.archives.load()
         if self.waiting:
             self.restored = await load_restored(self.disk)
         if not self.waiting or self.identity.machine:  # a restored node has a machine before it has a cluster

@@ -19,6 +19,7 @@ from raftlog.server.memory_watch import fit_default_quotas
 from raftlog.server.readdress import agree_on_new_addresses
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
+from raftlog.server.splitting.trials import SplitTrials
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.storage import Wal
 from raftlog.transport.client.consistency import Level
@@ -185,6 +186,8 @@ class NodeRunner:
 
     async def _serve(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
         """Serve clients, and run the node's background tasks until `stop` is called."""
+        trials = self._context.split_trials = SplitTrials(node, self._context.directory.disk)
+        await trials.load(self._context.directory.first_names)
         self.node = node
         machine = self._context.options.machine
         service = Service(
@@ -217,6 +220,7 @@ class NodeRunner:
         for task in background:
             task.cancel()
         await asyncio.wait(background)
+        await trials.close()
 
     async def _readdress(self, node: Node) -> None:
         async with self._context.operator() as operator:

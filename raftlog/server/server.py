@@ -32,6 +32,7 @@ from raftlog.server.node_runner import NodeRunner
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
 from raftlog.server.services.routing import MachineNotReady, find_machine, match_any
+from raftlog.server.splitting.trials import SplitTrials
 from raftlog.server.status import NodeStatus, node_status, status_reply
 from raftlog.storage import Wal
 from raftlog.storage.directory.identity import nested_nodes_warning, nesting_warning
@@ -184,10 +185,11 @@ class Server:
 
         Args:
             machine: the name of a state machine or of one shard; by default the cluster's first state machine.
+                A sharded state machine stands for its shard 0. A split ends the block like a change of leader.
 
         Raises:
             LeadershipLost: this node has stopped leading or is shutting down, so the block was cancelled.
-            ValueError: the cluster has no such state machine, or the state machine has shards.
+            ValueError: the cluster has no such state machine.
 
         Example:
             while True:
@@ -205,11 +207,9 @@ class Server:
                 return None
             except NoSuchMachine as error:
                 raise ValueError(str(error)) from None
-            if found.shards:
-                raise ValueError(f"each shard of {machine} has its own leader: name one, such as {machine}.0")
-            return node, found.group
+            return node, node.machines.listed.topology.heirs(found.group)[0]
 
-        return leading(find)
+        return leading(find, ends_at_seal=True)
 
     async def __aenter__(self) -> Self:
         enlarge_thread_stacks()
@@ -358,6 +358,11 @@ class Server:
     def archives(self) -> ArchiveRegistry:
         """The node's registry of the cluster's archives."""
         return self._context.directory.archives
+
+    @property
+    def split_trials(self) -> SplitTrials:
+        """The running node's trials of splits."""
+        return self._context.split_trials
 
     @property
     def folder(self) -> Path | None:

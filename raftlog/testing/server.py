@@ -251,7 +251,7 @@ class SimListener:
                 raise LinkBroken(denial)
             access = self._context.access
             permit = Permit(access, self._ports.caller(host)) if access.restricted else None
-            await self._services[purpose].serve_link(link, permit)
+            await self._services[purpose].serve_link(link, permit, host)
 
         return serve
 

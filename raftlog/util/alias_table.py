@@ -228,6 +228,7 @@ FORMER_PATHS = {
     "raftlog.archive.writing.archiver": "raftlog.archive.writing.presence",
     "raftlog.archive.writing.retention": "raftlog.archive.writing.removal",
     "raftlog.checks": "raftlog.machine.checking",
+    "raftlog.archive.resharding": "raftlog.admin.backup.resharding",
     "raftlog.checks.audit": "raftlog.machine.checking.audit",
     "raftlog.checks.call_source": "raftlog.machine.checking.source_text",
     "raftlog.checks.command_log": "raftlog.machine.checking.command_log raftlog.machine.checking.timed_log",

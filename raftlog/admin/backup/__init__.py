@@ -5,7 +5,7 @@
 - `online`: back up a running cluster.
 - `rotation`: keep the newest backups in a folder.
 - `restore`: create the data directories of new nodes from a backup.
-- `splits`, `resharding`: keep a backup consistent while shards split; multiply the shards in a backup.
+- `splits`: keeps a backup consistent while shards split.
 - `salvage`, `offline_node`: make a backup from the stopped nodes of a cluster that has lost its quorum.
 - `sqlite_conversion`: convert between backups and SQLite files.
 """

@@ -1,6 +1,7 @@
 """Detectors that observe a state machine while it runs.
 
 - `side_effects`: clocks, randomness, files, sockets and processes.
+- `key_access`: the entries of `ByKey` attributes that a call uses.
 - `import_time_reads`: values that a module reads from outside at import time.
 - `global_mutation`: changes to globals and class attributes.
 - `environment`: varies the time zone, thread and directories of a replay.

@@ -2,6 +2,6 @@
 
 - `values`, `patterns`: single arguments.
 - `calls`: encoded commands and queries.
-- `state_queries`: queries for the keys of an existing state.
+- `state_calls`: queries for the keys of an existing state.
 - `logs`: whole logs with times, guided by running the calls.
 """

@@ -12,12 +12,21 @@ from rich.text import Text
 
 from raftlog.admin import Operator
 from raftlog.admin.machines import MachineRow, add_machine, list_machines, remove_machine, wait_for_archives
-from raftlog.admin.members import Members
-from raftlog.admin.splits import PATIENCE, SplitPlan, cancel_split, plan_split, run_split
+from raftlog.admin.members import ChangeNotDone, Members
+from raftlog.admin.split_trials import ClusterUsage
+from raftlog.admin.splits import (
+    PATIENCE,
+    SplitPlan,
+    begin_trial,
+    cancel_split,
+    end_trial,
+    plan_split,
+    run_split,
+)
 from raftlog.admin.values import SplitStatus
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
-from raftlog.cli.output import show
+from raftlog.cli.output import show, utc_date
 from raftlog.cli.parameters import TIMEOUT, Seconds
 from raftlog.cli.terminal import print_note, progress, spinner
 from raftlog.core.group_list import MAX_SHARDS
@@ -154,8 +163,19 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
     show_default=True,
     help="Seconds to wait while the split has a problem, or the cluster has no leader.",
 )
-@click.option("--dry-run", is_flag=True, help="Only divide a copy of the state, and show the plan.")
-@click.option("--cancel", is_flag=True, help="Cancel the running split, unless new shards already serve.")
+@click.option(
+    "--trial", is_flag=True, help="Do not split: check live calls against the new shards until --cancel."
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Only divide a copy of the state, and show the plan and the trial's findings.",
+)
+@click.option(
+    "--cancel",
+    is_flag=True,
+    help="End the trial, and cancel the running split unless new shards already serve.",
+)
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
 def split(
@@ -166,11 +186,14 @@ def split(
     replicas: int | None,
     keep_parents: float,
     patience: float,
+    trial: bool,
     dry_run: bool,
     cancel: bool,
     yes: bool,
 ) -> None:
     """Shard a state machine, or multiply its shards, while it serves. Shards cannot be merged again.
+
+    Begin with --trial, which changes no result, and reports the calls that would fail or change their meaning.
 
     The command first divides a copy of each present shard (a parent), and shows the plan. Then the cluster splits one
     parent at a time, whose calls wait meanwhile. The split continues if you stop the command; repeat the command to
@@ -179,16 +202,19 @@ def split(
     Exit code 1: the split was rejected or cancelled; 3: the split has not finished, and the cluster keeps trying.
     """
     if cancel:
-        if shards or replicas or dry_run:
-            raise click.UsageError("--cancel cannot be combined with --shards, --replicas or --dry-run")
-        invocation.run(
-            lambda operator, addresses: cancel_split(
-                Members(operator, addresses), name, timeout=invocation.timeout
+        if shards or replicas or dry_run or trial:
+            raise click.UsageError(
+                "--cancel cannot be combined with --shards, --replicas, --trial or --dry-run"
             )
-        )
-        return invocation.report({"name": name, "state": "cancelled"}, f"the split of {name} is cancelled")
+        return _cancel(invocation, name)
     if shards is None:
         raise click.UsageError("give the new number of shards with --shards, or --cancel")
+    if trial:
+        if dry_run:
+            raise click.UsageError(
+                "--trial cannot be combined with --dry-run: begin the trial, and read it later"
+            )
+        return _begin_trial(invocation, name, shards)
     known: list[str] = []
     with progress(MofNCompleteColumn(), TimeElapsedColumn()) as bar:
         task = bar.add_task("dry run: dividing copies of the parents", total=None)
@@ -212,9 +238,14 @@ def split(
         **to_builtins(plan.split),
         "dry_run": to_builtins(plan.parents),
         "pause_seconds": plan.pause_seconds,
+        "warnings": plan.warnings,
+        "unchecked": plan.unchecked,
+        "trial": _trial_as_json(plan.usage),
     }
     if plan.problem:
-        return invocation.report(value, failed=CommandFailed(f"{plan.problem}; nothing was changed"))
+        return invocation.report(
+            value, *_describe_trial(plan.usage), failed=CommandFailed(f"{plan.problem}; nothing was changed")
+        )
     if dry_run:
         return invocation.report(value, *_describe_plan(plan), "dry run: nothing was changed")
     if not invocation.json and plan.split.state != "finished":
@@ -225,6 +256,70 @@ def split(
         click.confirm(f"Split {plan.split.name}? Shards cannot be merged again.", abort=True, err=True)
     finished = _follow_split(invocation, known, plan, patience)
     return invocation.report(value | to_builtins(finished), f"{finished.name} has {finished.shards} shards")
+
+
+def _begin_trial(invocation: Invocation, name: str, shards: int) -> None:
+    usage = invocation.run(
+        lambda operator, addresses: begin_trial(
+            Members(operator, addresses), name, shards, timeout=invocation.timeout
+        ),
+        waiting="the nodes are copying the state",
+    )
+    gaps = list(usage.gaps())
+    invocation.report(
+        {"name": name, "state": "trial", "trial": _trial_as_json(usage), "unchecked": gaps},
+        *_describe_trial(usage),
+        *(f"not checked: {gap}" for gap in gaps),
+        f"{name} is not split: repeat the command to see the findings, or end the trial with --cancel",
+    )
+
+
+def _cancel(invocation: Invocation, name: str) -> None:
+    async def cancel(operator: Operator, addresses: list[str]) -> tuple[ClusterUsage, bool]:
+        members, rejection = Members(operator, addresses), None
+        try:  # first, because calls may be waiting for the split
+            await cancel_split(members, name, timeout=invocation.timeout)
+        except ChangeNotDone as error:
+            rejection = error
+        usage = await end_trial(members, name)
+        if rejection is not None and not usage.trials:
+            raise rejection
+        return usage, rejection is None
+
+    usage, is_cancelled = invocation.run(cancel)
+    value: dict[str, object] = {"name": name, "state": "cancelled"}
+    lines = [f"the split of {name} is cancelled"] if is_cancelled else []
+    if usage.trials:
+        value |= {"trial": _trial_as_json(usage), "unreachable": list(usage.failures)}
+        lines += [*_describe_trial(usage), f"the trial of {name} has ended"]
+        lines += (
+            f"warning: repeat the command for {node}: {reason}" for node, reason in usage.failures.items()
+        )
+    invocation.report(value, *lines)
+
+
+def _trial_as_json(usage: ClusterUsage) -> dict[str, object] | None:
+    if not (trials := usage.trials):
+        return None
+    return {
+        "shards": trials[0].shards,
+        "since": utc_date(min(trial.since for trial in trials)),
+        "calls": sum(trial.calls for trial in trials),
+        "findings": [
+            {key: getattr(finding, key) for key in ("subject", "kind", "text", "count", "clients")}
+            | {"last_at": utc_date(finding.last_at)}
+            for finding in usage.findings
+        ],
+    }
+
+
+def _describe_trial(usage: ClusterUsage) -> Iterator[str]:
+    if (trial := _trial_as_json(usage)) is not None:
+        yield (
+            f"trial of {trial['shards']} shards since {trial['since']}; calls: {trial['calls']:,}; "
+            f"findings: {len(usage.findings) or 'none'}"
+        )
+        yield from (f"finding: {finding}, last at {utc_date(finding.last_at)}" for finding in usage.findings)
 
 
 def _describe_plan(plan: SplitPlan) -> Iterator[object]:
@@ -245,7 +340,9 @@ def _describe_plan(plan: SplitPlan) -> Iterator[object]:
     yield f"the calls of one parent at a time wait for about {plan.pause_seconds:,.0f} s, and longer on busy nodes"
     if status.first_parent:  # group 0 is never removed
         yield f"events from before the split stay readable for {format_duration(plan.request.keep_parents / 1e6)}"
+    yield from _describe_trial(plan.usage)
     yield from (f"warning: {warning}" for warning in plan.warnings)
+    yield from (f"not checked: {gap}" for gap in plan.unchecked)
 
 
 def _follow_split(

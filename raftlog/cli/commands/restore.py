@@ -10,7 +10,7 @@ import shlex
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, TypeAlias
 
@@ -18,11 +18,11 @@ import click
 import msgspec
 
 from raftlog.admin.backup.reader import BackupContents, check_backup
-from raftlog.admin.backup.resharding import multiply_shards
 from raftlog.admin.backup.restore import machine_of, restore
 from raftlog.archive.archive import RestoredMachine
 from raftlog.archive.files.store import is_url
 from raftlog.archive.moments import LATEST, CommandRef, Moment
+from raftlog.archive.resharding import multiply_shards
 from raftlog.cli.archive_options import MOMENT, dry_run_option, open_archive, reading_options, without_option
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.failpoints import failpoints_from_environment
@@ -47,6 +47,7 @@ from raftlog.storage.directory.identity import (
 )
 from raftlog.storage.directory.restored import Share
 from raftlog.util.clock import SystemClock
+from raftlog.util.text import printable
 
 _Report: TypeAlias = tuple[dict[str, object], list[str]]
 """A command's output: the `--json` document and the lines of text."""
@@ -323,10 +324,20 @@ def _multiply_shards(
         group = next(iter(listed.groups_of(name)), None)
         return first_class if group is None or (group.is_first and flags) else load(group)
 
+    @cache
+    def warn_once(text: str) -> None:
+        click.echo(f"warning: {printable(text)}", err=True)
+
     classes = {name: class_of(name) for name in shards}
     return asyncio.run(
         multiply_shards(
-            file, contents, target, shards, classes=classes, first_name=MachineFlag.parse(first).name
+            file,
+            contents,
+            target,
+            shards,
+            classes=classes,
+            first_name=MachineFlag.parse(first).name,
+            on_warning=warn_once,
         )
     )
 

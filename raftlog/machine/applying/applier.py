@@ -65,7 +65,7 @@ from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
 from raftlog.machine.outbox import Outbox
-from raftlog.machine.protocols import CheckpointAt, KeepsFiles, KeepsTimes, SharesFiles
+from raftlog.machine.protocols import CheckpointAt, KeepsFiles, KeepsTimes, LogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, unsaved_attributes
@@ -357,6 +357,19 @@ class Applier:
         self._set_log_time(log_time)
         if sealed_by is not None:
             self._runner.seal = Seal(sealed_by, 0, at, log_time, self.versions, self.versions.command_version)
+
+    def intercept_calls(self, run: Callable[..., object]) -> None:
+        """Let `run(method, *arguments)` make each call of a command or hook. Only for a disposable copy of a state.
+
+        The copy may then run concurrently with a node's real commands, without changing their recursion limit.
+        """
+        self._runner.isolated = partial(self._isolation.run_alone, run)
+        self._isolation.has_exact_depth = False
+
+    @property
+    def log_clock(self) -> LogClock:
+        """The time of the last applied entry, for state machines that are a `ReadsLogClock`."""
+        return self._runner.log_clock
 
     def begin_undo(self, undo: Undo) -> None:
         """Let `undo` record or supply the ids of all further commands. Only for point-in-time recovery."""

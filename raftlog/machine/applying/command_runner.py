@@ -111,7 +111,7 @@ class CommandRunner:
         `isolated` wraps each call into the state machine if a call could change interpreter settings for the next
         one. `Applier` documents the other arguments.
         """
-        self._isolated = isolated
+        self.isolated = isolated
         self._class_versions = class_versions
         self._group = group
         self._pace = ClockPacing(clock, slow_after, self._record_times)
@@ -220,7 +220,7 @@ class CommandRunner:
             or version == MALFORMED_VERSION
             or self.skips
             or self.undo is not None
-            or self._isolated
+            or self.isolated
             or self.seal is not None
         ):
             return start, None
@@ -303,7 +303,7 @@ class CommandRunner:
         undo.end_command()
 
     def _call(self, method: Callable[..., R], *args: object) -> R:
-        return method(*args) if self._isolated is None else self._isolated(method, *args)
+        return method(*args) if self.isolated is None else self.isolated(method, *args)
 
     def _apply_timer_changes(self) -> None:
         """Apply the pending timer changes to the timer table, except those that a declared error drops."""

@@ -29,7 +29,7 @@ class DefaultDicts:
     def sizes(self) -> Sizes:
         """Return each `defaultdict` with its present number of keys."""
         values = (getattr(self._machine, name, None) for name in self._names)
-        return [(value, len(value)) for value in values if type(value) is defaultdict]
+        return [(value, len(value)) for value in values if isinstance(value, defaultdict)]
 
 
 def remove_added_keys(sizes: Sizes) -> None:

@@ -117,6 +117,8 @@ class Isolation:
             _StackDepth(),
             _StackDepth(),
         )
+        self.has_exact_depth = True
+        """False for a copy of a state, whose commands must not change the recursion limit under real commands."""
         self._shared = copy_context()
         self._shared.run(setcontext, self._decimal_context.copy())
         self.isolates_calls = bool(self._locals or self._caches) or mentions(machine, _CHANGES_SETTINGS)
@@ -162,7 +164,7 @@ class Isolation:
         """Run work with the recursion limit raised by the current stack depth."""
         if not depth.is_current():
             depth.measure()
-        _limit.acquire(depth.levels, is_exact=depth is self._command_depth)
+        _limit.acquire(depth.levels, is_exact=depth is self._command_depth and self.has_exact_depth)
         try:
             return work(*args)
         finally:

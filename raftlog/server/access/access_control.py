@@ -178,6 +178,10 @@ class Permit:
         self._access = access
         self._caller = caller
 
+    @property
+    def caller(self) -> Caller:
+        return self._caller
+
     def with_token(self, token: str) -> "Permit | None":
         """Return a permit for this caller with `token` added, or None if the access list lacks the token."""
         caller = Caller(self._caller.names, fingerprint(token))

@@ -26,6 +26,10 @@ class Caller(msgspec.Struct, frozen=True):
         credentials = f"token {self.token}" if self.token else "\0".join(["names", *sorted(self.names)])
         return int.from_bytes(hashlib.sha256(credentials.encode(errors="surrogatepass")).digest()[:8]) | 2
 
+    def describe_at(self, host: str) -> str:
+        """Describe the caller and its host, so that an operator can find the program."""
+        return f"{self} at {host}" if self.names or self.token else host
+
     def __str__(self) -> str:
         """Describe the caller for a "permission denied" message."""
         credentials = sorted(self.names) + ([f"the token sha256:{self.token[:8]}..."] if self.token else [])

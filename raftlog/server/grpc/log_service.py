@@ -7,13 +7,14 @@ errors to gRPC status codes, for this service and for pb.Admin.
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from urllib.parse import unquote
 
 import grpc
 import grpc.aio
 
 from raftlog.node.replica import NoSuchGroup
 from raftlog.server.access import Access, OwnNodePermit
-from raftlog.server.access.grpc_guard import permit_of
+from raftlog.server.access.grpc_guard import caller_of, permit_of
 from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services import CallRefused, Code, EventService, Service
@@ -134,7 +135,9 @@ class LogService:
         if self._service is None:
             set_status(context, *self._refusal)
             return b""
-        call = partial(self._service.call, permit=permit_of(self._access, context))
+        call = partial(
+            self._service.call, permit=permit_of(self._access, context), client=_describe_client(context)
+        )
         return await answer_unary(call, request, context, self._on_error)
 
     async def _stream(self, _: object, context: _Context) -> None:
@@ -161,7 +164,9 @@ class LogService:
             # Tells the client that it is connected, before either side has sent a frame.
             await context.send_initial_metadata(() if offer is None else offer.metadata)
             raise_if_cancelled()
-            await service.serve_link(link, permit=permit_of(self._access, context))
+            await service.serve_link(
+                link, permit=permit_of(self._access, context), client=_describe_client(context)
+            )
             if link.protocol_error:
                 set_status(context, grpc.StatusCode.INVALID_ARGUMENT, link.protocol_error)
             elif link.draining:
@@ -179,6 +184,11 @@ class LogService:
             if offer is not None:
                 offer.close()
         return None
+
+
+def _describe_client(context: _Context) -> str:
+    host = unquote(context.peer()).partition(":")[2].rpartition(":")[0]  # as in ipv4:10.0.0.7:51234
+    return caller_of(context).describe_at(host)
 
 
 class ServedLink:

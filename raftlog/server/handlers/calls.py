@@ -65,6 +65,7 @@ class HandlerCalls:
             permit=None,
             version=version_of(method),
             caller=HANDLER,
+            client=f"the handler {self._handler.name}",
         )
         send = self._send if is_query(method) else self._send_command
         return decode_result(method, await send(method, request))

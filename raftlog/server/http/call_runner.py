@@ -241,7 +241,11 @@ def _request(
     ) as error:  # JSON holds values that a call cannot, such as integers beyond 64 bits
         raise CallFailure(FailureKind.INVALID, str(error)) from None
     level = options.level if is_query(method) else None
-    return Request(machine=machine.running, body=body, level=level, permit=request[PERMIT], key=options.key)
+    permit = request[PERMIT]
+    client = permit.caller.describe_at(f"{request.remote} (HTTP)")
+    return Request(
+        machine=machine.running, body=body, level=level, permit=permit, key=options.key, client=client
+    )
 
 
 async def _run_in_session(

@@ -10,7 +10,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import groupby, takewhile
 from operator import attrgetter
 from typing import Protocol, cast
 
@@ -21,6 +21,8 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.split_risks import GROUP_NUMBERS
+from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.server.access import AccessRole, Permit
@@ -71,7 +73,7 @@ class ClientStream:
     - A command allocates no Python object beyond its decoded fields and its result. All bookkeeping is per frame.
     """
 
-    def __init__(self, dispatcher: Dispatcher, link: Link, permit: Permit | None) -> None:
+    def __init__(self, dispatcher: Dispatcher, link: Link, permit: Permit | None, client: str = "") -> None:
         node = self._node = dispatcher.node
         self._link = link
         limits = self._limits = dispatcher.limits
@@ -93,7 +95,7 @@ class ClientStream:
         self._presence = _Presence(dispatcher.open_streams)
         self._has_work = Wakeup()
         self._has_room = Wakeup()
-        self._checks = CallChecks(dispatcher, permit)
+        self._checks = CallChecks(dispatcher, permit, client)
         self._queries = StreamQueries(
             node, limits, self._checks, self._answer, self._has_work.set, self._presence
         )
@@ -199,6 +201,7 @@ class ClientStream:
         if self._permit is not None:
             commands = self._permit.authenticate(commands, may_be_forwarded=True)
         if commands:
+            self._checks.record_calls(received, commands)
             self._node.submit(
                 received.group, commands, partial(self._answer_commands, received, calls, commands)
             )
@@ -432,7 +435,8 @@ class ReceivedFrame:
 class CallChecks:
     """Validates a stream's frames and calls, and produces the error results for those that must not run."""
 
-    def __init__(self, dispatcher: Dispatcher, permit: Permit | None) -> None:
+    def __init__(self, dispatcher: Dispatcher, permit: Permit | None, client: str = "") -> None:
+        self._client = client
         self._dispatcher = dispatcher
         self.internal_error = dispatcher.internal_error
         self.gateway = dispatcher.gateway
@@ -468,6 +472,18 @@ class CallChecks:
                 Kind.FAILED, f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}"
             )
         return None
+
+    def record_calls(self, received: ReceivedFrame, calls: Sequence[Command | Query]) -> None:
+        """Pass admitted calls to the replica's `CallSamples`."""
+        if (samples := self._dispatcher.samples_of(received.group)) is not None:
+            samples.add(calls, self._client)
+            # Other nodes also name the group when they forward the calls of a placed group.
+            if (
+                not received.routing
+                and not is_placed(self._node, received.group)
+                and calls[0].machine == MACHINE
+            ):
+                samples.add_feature(GROUP_NUMBERS, self._client)
 
     def may_write(self, group: GroupId) -> bool:
         """Return whether the client has a role for any command of a group."""
@@ -650,15 +666,18 @@ class StreamQueries:
         """Run a prefix of `queries`, stopping at the first deferred result or after `SLICE_BYTES` of results."""
         group = received.group
         refused = self._checks.call_refusals(received, AccessRole.READ, queries)
-        if len(queries) > 1 and not refused:
+        if 0 in refused:
+            return [refused[position] for position in takewhile(refused.__contains__, range(len(queries)))]
+        queries = queries[: min(refused)] if refused else queries
+        if len(queries) > 1:
             if (
                 batch_results := self._node.query_many(group, list(map(_machine_and_body, queries)), caller)
             ) is not None:
                 return batch_results
         answers: list[Answer] = []
         size = 0
-        for position, query in enumerate(queries):
-            answer = refused.get(position) or self._node.query(group, query.machine, query.body, caller)
+        for query in queries:
+            answer = self._node.query(group, query.machine, query.body, caller)
             answers.append(answer)
             if not isinstance(answer, Result) or (size := size + len(answer.body)) > SLICE_BYTES:
                 break
@@ -674,6 +693,9 @@ class StreamQueries:
         answers: Sequence[Answer],
     ) -> None:
         """Deliver the results of a prefix of `queries`, and put the rest back at the front of `ready`."""
+        # A slice has either only denied queries or none.
+        if not isinstance(answers[0], Result) or answers[0].kind is not Kind.FAILED:
+            self._checks.record_calls(received, queries[: len(answers)])
         results, last = cast(list[Result], answers[:-1]), answers[-1]
         if isinstance(last, Result):
             results.append(last)

@@ -30,6 +30,7 @@ from raftlog.machine.sharding import MalformedCall, call_in, merge_results
 from raftlog.machine.split_routing import group_with_result, is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
+from raftlog.node.splitting.call_samples import CallSamples
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code
@@ -72,6 +73,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """The `client_id`, `sequence` and `answered_below` of a command without a key."""
     caller: int = 0
     """The `Command.caller` of a command without a `permit`."""
+    client: str = ""
+    """Describes the sender, for the findings of a split's trial."""
     is_probe: bool = False
     """Whether the command must not run, and only gets the stored result of its `key`, or `NOT_RUN`."""
 
@@ -194,6 +197,8 @@ class Dispatcher:
                     else groups_after_split(topology, group, request.machine, request.body, request.level)
                 )
                 return await self._run_in_each(children, request, execute, all_shards=all_shards)
+            if (samples := self.samples_of(group)) is not None and samples.watcher is not None:
+                samples.watcher.on_sender(request.body, request.client)
             response = await execute(group, request)
             if not is_rejected_by_split(response.result):
                 return [(group, response)]
@@ -206,6 +211,8 @@ class Dispatcher:
         gateway = self.gateway if is_forwarded(node, group) else None
         if gateway is None and not node.serves(group):
             raise CallFailure(FailureKind.INVALID, f"this node has no group {group}")
+        if gateway is None and (samples := self.samples_of(group)) is not None:
+            samples.add([Query(0, MACHINE, 1, body)], request.client)
         if level is not None:
             if gateway is not None:
                 return await gateway.run(group, Query(level.promise, MACHINE, 1, body, level.bound or 0))
@@ -316,6 +323,10 @@ class Dispatcher:
         return refusal(Kind.FAILED, INTERNAL_ERROR)
 
     # -- admitted calls of this node's replicas
+
+    def samples_of(self, group: GroupId) -> CallSamples | None:
+        """Return the record of a group's calls, or None if this node has no replica."""
+        return self.node.replica(group).call_samples if self.node.serves(group) else None
 
     def submit(self, group: GroupId, command: Command, done: Callable[[Result], None]) -> None:
         """Submit a command before returning, unless some member could not apply it. `done` gets the result."""

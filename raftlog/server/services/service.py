@@ -32,10 +32,10 @@ class Service:
         self.dispatcher = Dispatcher(node, limits, gateway, on_error)
         self._machine = machine
 
-    async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
+    async def serve_link(self, link: Link, permit: Permit | None = None, client: str = "") -> None:
         """Serve one client's stream until it ends, then close the link.
 
-        `permit` authorizes each call; without a permit, all calls are allowed.
+        `permit` authorizes each call; without a permit, all calls are allowed. `client` describes the sender.
 
         If the client disconnects, its submitted commands are still committed and applied, and their results are
         dropped. To stop serving, cancel this coroutine and close the link.
@@ -43,9 +43,9 @@ class Service:
         Raises:
             BadFrame: the client violates the protocol. End the link with INVALID_ARGUMENT and the error's message.
         """
-        await ClientStream(self.dispatcher, link, permit).run()
+        await ClientStream(self.dispatcher, link, permit, client).run()
 
-    async def call(self, request: bytes, permit: Permit | None = None) -> bytes:
+    async def call(self, request: bytes, permit: Permit | None = None, client: str = "") -> bytes:
         """Execute an encoded pb.CallRequest, and return the encoded pb.CallReply.
 
         `permit`, if given, authorizes the call. A command may still be applied if the caller disconnects.
@@ -53,4 +53,4 @@ class Service:
         Raises:
             CallRefused: the request is invalid or not allowed, and had no effect.
         """
-        return await answer_call(self.dispatcher, self._machine, request, permit)
+        return await answer_call(self.dispatcher, self._machine, request, permit, client)

@@ -20,6 +20,8 @@ from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
+from raftlog.machine.shard_key import has_shard_tag
+from raftlog.machine.split_risks import EVENT_ORDER
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
 from raftlog.node.conditions import Condition, Notice
@@ -106,10 +108,10 @@ class EventService:
                 f"{self.rejections} attempts to subscribe: close subscriptions, or spread them over more nodes",
             )
 
-    async def serve_link(self, link: Link, permit: Permit | None = None) -> None:
+    async def serve_link(self, link: Link, permit: Permit | None = None, client: str = "") -> None:
         """Serve one subscriber until it disconnects or is redirected, then close the link.
 
-        `permit` is checked at the start and before each batch of events.
+        `permit` is checked at the start and before each batch of events. `client` describes the subscriber.
 
         Raises:
             BadFrame: the client violates the protocol.
@@ -127,6 +129,8 @@ class EventService:
                 await _ShardSubscriber(stream, check, self._passes).serve()
                 return
             start = await self._check_group(request, has_room)
+            if not start.refusal and self._node.serves(start.group) and not has_shard_tag(request.prefix):
+                self._node.replica(start.group).call_samples.add_feature(EVENT_ORDER, client)
             if start.refusal == _STANDBY and has_room and self._gateway and self._node.leader(start.group):
                 await _relay(stream, self._gateway, start.group)
             else:

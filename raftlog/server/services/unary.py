@@ -72,7 +72,11 @@ class CallRefused(Portable, Exception):
 
 
 async def answer_call(
-    dispatcher: Dispatcher, first: type[Machine] | None, encoded: bytes, permit: Permit | None
+    dispatcher: Dispatcher,
+    first: type[Machine] | None,
+    encoded: bytes,
+    permit: Permit | None,
+    client: str = "",
 ) -> bytes:
     """Execute an encoded pb.CallRequest, and return the encoded pb.CallReply. `first` is the class of group 0.
 
@@ -83,7 +87,7 @@ async def answer_call(
     try:
         dispatcher.admit_size(len(encoded))
         message = _decode(encoded)
-        return (await _answer(dispatcher, first, message, permit)).SerializeToString()
+        return (await _answer(dispatcher, first, message, permit, client)).SerializeToString()
     except CALL_FAILURES as error:
         # Keep no reference to the error: its traceback leads back to this frame, which holds the request.
         kind, reason = classify(error).kind, str(classify(error))
@@ -102,7 +106,11 @@ async def answer_call(
 
 
 async def _answer(
-    dispatcher: Dispatcher, first: type[Machine] | None, message: pb.CallRequest, permit: Permit | None
+    dispatcher: Dispatcher,
+    first: type[Machine] | None,
+    message: pb.CallRequest,
+    permit: Permit | None,
+    client: str,
 ) -> pb.CallReply:
     node, call = dispatcher.node, message.json
     if not node.cluster_id:
@@ -129,6 +137,7 @@ async def _answer(
         body=body,
         level=_level(message) if query else None,
         permit=permit,
+        client=client,
         version=1 if method is None else machine.kind.version,
         key=call.idempotency_key,
         session=(message.client_id, message.sequence, answered_below),
@@ -173,8 +182,8 @@ def _machine(node: Node, first: type[Machine] | None, request: pb.CallRequest) -
     if request.machine or not (request.group or is_for_first):
         return find_by_method(node, request.machine, request.method)
     group = GroupId(request.group)
-    if group == META_GROUP and not (first := node.machines.directory.topology[group]).is_public:
-        return find_by_method(node, first.machine_name, request.method)
+    if group == META_GROUP and not (own := node.machines.directory.topology[group]).is_public:
+        return find_by_method(node, own.machine_name, request.method)
     if not (node.serves(group) or is_placed(node, group)):
         raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
     kind = first if group == META_GROUP else node.machines.class_of(group)

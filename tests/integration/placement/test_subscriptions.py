@@ -68,7 +68,7 @@ def test_every_event_arrives_once_while_nodes_crash_and_shards_move(monkeypatch,
     random, decode = Random(seed), subscriptions._decode_request
     serve, earlier = EventService.serve_link, set()
 
-    async def serve_link(service, link, permit=None):
+    async def serve_link(service, link, permit=None, client=""):
         if service._node.replica(0).raft.state.node in earlier:
             receive = link.receive
 

@@ -8,9 +8,9 @@ import pytest
 from raftlog.admin.backup.format import BackupRefused
 from raftlog.admin.backup.online import BackupOptions
 from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.resharding import multiply_shards
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.backup.salvage import CannotSalvage, salvage
+from raftlog.archive.resharding import multiply_shards
 from raftlog.core.split import replacing_split
 from raftlog.machine.naming import spec_of_class
 from raftlog.testing.loop import run

@@ -149,6 +149,9 @@ class FakeNode:
     def up_to_seal(self, group: GroupId, index: int) -> int:
         return index
 
+    def replica(self, group):
+        return SimpleNamespace(call_samples=None)
+
     def serves(self, group: GroupId) -> bool:
         return group == META
 

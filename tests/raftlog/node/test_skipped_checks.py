@@ -15,7 +15,7 @@ from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.node.snapshots import builders
 from raftlog.server import archive_registry, data_directory
 from raftlog.server.http.metrics import ServerMetrics, families
-from raftlog.server.split_dry_run import CallRefused, dry_run_parent
+from raftlog.server.splitting.dry_run import CallRefused, dry_run_parent
 from raftlog.storage import DiskError
 from raftlog.storage.checksummed_file import save_checksummed
 from tests.support.cluster import add, cluster_test, node_of, run_cluster, wait_for_leader

@@ -48,6 +48,9 @@ class Node:
     def serves(self, group: GroupId) -> bool:
         return group in (0, 5)
 
+    def replica(self, group: GroupId) -> SimpleNamespace:
+        return SimpleNamespace(call_samples=None)
+
     def no_group_reply(self, group: GroupId, *, expected: bool) -> Result:
         return refusal(Kind.FAILED, f"this node has no group {group}")
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -60,7 +60,8 @@ class EmittingNode:
 
     def replica(self, group: GroupId) -> SimpleNamespace:
         return SimpleNamespace(
-            applier=SimpleNamespace(machine=None, seal=None, class_versions=SimpleNamespace(emits=()))
+            applier=SimpleNamespace(machine=None, seal=None, class_versions=SimpleNamespace(emits=())),
+            call_samples=Mock(),
         )
 
     def events(self, group: GroupId) -> EventStream | None:

@@ -38,7 +38,7 @@ class _Serving:
     def __init__(self, serve: Serve) -> None:
         self._serve = serve
 
-    async def serve_link(self, link: Link, *, permit: object = None) -> None:
+    async def serve_link(self, link: Link, *, permit: object = None, client: str = "") -> None:
         await self._serve(link)
 
 

@@ -1,15 +1,18 @@
 """Divides a copy of a replica's state as a split would, while the replica keeps serving."""
 
-from collections import deque
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
 from functools import partial
 
 import msgspec
 
 from raftlog.admin.values import DividedParent
-from raftlog.core.entry import EntryKind, decode_commands
+from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.split import Split
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
+from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.fork import ForkFailed
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.state_copier import StateCopier
@@ -17,13 +20,15 @@ from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.util.text import describe_error
 
-_MAX_COMMANDS = 2_000
-_MAX_BYTES = 4 << 20
-"""The limits on the recent commands whose keys are checked."""
+_MAX_COMMANDS = 50_000
+_MAX_BYTES = 32 << 20
+"""How far back the log is searched for commands."""
+_PER_METHOD = 2_000
+_ENTRIES_PER_READ = 16
 
 
-async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
-    """Divide a copy of a parent's state, in a fork if the state is large.
+async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes] = ()) -> DividedParent:
+    """Divide a copy of a parent's state, in a fork if the state is large. `samples` are calls that are in use.
 
     Raises:
         CallRefused: this replica cannot make the copy now. Another replica may be able to.
@@ -37,7 +42,12 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
     def divide(copy: Applier) -> DividedParent:
         children = split.children_of(parent.group)
         report = dry_run_division(
-            copy, children, split.shards, recent, clock=lambda: context.clock.monotonic() / 1e6
+            copy,
+            children,
+            split.shards,
+            recent,
+            samples=samples,
+            clock=lambda: context.clock.monotonic() / 1e6,
         )
         return DividedParent(
             name=name,
@@ -47,6 +57,8 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
             seconds=report.seconds,
             problem=report.problem,
             warnings=report.warnings,
+            unseen=report.unseen,
+            sampled=report.sampled,
         )
 
     copier = StateCopier(parent, lambda: applier.seal is None)
@@ -66,23 +78,30 @@ async def dry_run_parent(parent: Replica, split: Split) -> DividedParent:
 
 
 async def _recent_commands(parent: Replica) -> list[bytes]:
-    """Return the bodies of commands near the end of a replica's log."""
-    log, bodies = parent.raft.state.log, deque[bytes](maxlen=_MAX_COMMANDS)
-    last = min(parent.applied, parent.context.wal.recovered(parent.group).last)
-    if (first := max(log.first, last - _MAX_COMMANDS + 1)) <= last:
-        try:
-            for entry in await parent.context.wal.read(parent.group, first, last, max_bytes=_MAX_BYTES):
-                bodies.extend(
-                    command.body
-                    for command in (
-                        decode_commands(entry.payload) if entry.kind is EntryKind.COMMANDS else ()
-                    )
-                    if command.machine == MACHINE and command.machine_version != MALFORMED_VERSION
-                )
-        except CompactedLog:
-            pass  # as if the dry run had begun a moment later
-        except (LogDamaged, DiskError) as error:
-            raise CallRefused(
-                Code.UNAVAILABLE, f"the recent commands cannot be read for the dry run: {error}"
-            ) from None
-    return list(bodies)
+    """Return the last commands of each method near the end of a replica's log, oldest first."""
+    wal, log = parent.context.wal, parent.raft.state.log
+    last, size = min(parent.applied, wal.recovered(parent.group).last), 0
+    bodies, counts = list[bytes](), Counter[str | None]()
+    try:
+        while last >= log.first and size < _MAX_BYTES and counts.total() < _MAX_COMMANDS:
+            first, entries = max(log.first, last - _ENTRIES_PER_READ + 1), list[Entry]()
+            while first + len(entries) <= last:
+                entries += await wal.read(parent.group, first + len(entries), last, max_bytes=_MAX_BYTES)
+            for entry in reversed(entries):
+                size += entry.size
+                for command in (
+                    reversed(decode_commands(entry.payload)) if entry.kind is EntryKind.COMMANDS else ()
+                ):
+                    is_call = command.machine == MACHINE and command.machine_version != MALFORMED_VERSION
+                    counts[name := method_name_in(command.body) if is_call else None] += 1
+                    if is_call and counts[name] <= _PER_METHOD:
+                        bodies.append(command.body)
+            last = first - 1
+            await asyncio.sleep(0)
+    except CompactedLog:
+        pass  # as if the dry run had begun a moment later
+    except (LogDamaged, DiskError) as error:
+        raise CallRefused(
+            Code.UNAVAILABLE, f"the recent commands cannot be read for the dry run: {error}"
+        ) from None
+    return bodies[::-1]

@@ -9,8 +9,8 @@ import pytest
 from raftlog import ByKey, Machine, command
 from raftlog.admin.backup.format import BackupRefused, Header
 from raftlog.admin.backup.reader import BackupContents, check_backup
-from raftlog.admin.backup.resharding import multiply_shards
 from raftlog.admin.backup.writer import BackupWriter, write_state
+from raftlog.archive.resharding import multiply_shards
 from raftlog.core.deployment import Code, Switch, encode_record
 from raftlog.core.entry import EntryKind, create_entry
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, NodeId

@@ -1,4 +1,4 @@
-"""Generates keyed and merged queries whose arguments come from an existing state, so that the queries find data."""
+"""Generates keyed and merged calls whose arguments come from an existing state, so that the calls find data."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -27,12 +27,12 @@ _CALLS_PER_MERGED_QUERY: Final = 3
 _CALLS_PER_ENTRY: Final = 3
 
 
-def queries_for(
+def calls_for(
     machine: Machine, calls: Sequence[Call], keys: Sequence[ShardKey]
 ) -> Iterator[tuple[Call, bytes]]:
-    """Yield distinct, valid calls of these queries, for a sample of the state's entries and for `keys`.
+    """Yield distinct, valid calls of these methods, for a sample of the state's entries and for `keys`.
 
-    The queries take turns, so a caller may stop at any point.
+    The methods take turns, so a caller may stop at any point.
     """
     random = Random(0)
     entries = [list(islice(_scalars(entry), _VALUES_PER_ENTRY)) for entry in _sample(machine)]
@@ -48,7 +48,7 @@ def queries_for(
                 if call.shard_rule is None and number >= _CALLS_PER_MERGED_QUERY:
                     continue
                 body = values.call(call, entry, attempt)
-                if body is not None and body not in seen and machine.check(body, query=True) is None:
+                if body is not None and body not in seen and machine.check(body, query=call.is_query) is None:
                     seen.add(body)
                     yield call, body
 

@@ -4,7 +4,7 @@ The result looks like a backup from after a finished split. It depends only on t
 of shards, so `raftlog init` accepts nodes that were restored separately. One parent is in memory at a time.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from pathlib import Path
 
@@ -16,6 +16,7 @@ from raftlog.admin.backup.format import LATER_FORMAT, BackupRefused
 from raftlog.admin.backup.reader import BackupContents, BackupReader, check_backup
 from raftlog.admin.backup.restore import machine_of
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
+from raftlog.checks.division import dry_run_division
 from raftlog.core.group_list import MAX_PLACED_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership, MembershipAt
@@ -48,6 +49,7 @@ async def multiply_shards(
     *,
     classes: Mapping[str, type[StateMachine]],
     first_name: str = "",
+    on_warning: Callable[[str], None] = lambda text: None,
 ) -> BackupContents:
     """Write a copy of a backup in which some state machines have more shards, and return the copy's contents.
 
@@ -56,6 +58,7 @@ async def multiply_shards(
         shards: the new number of shards by state machine, each a multiple of the number in the backup.
         classes: the class of each state machine in `shards`.
         first_name: the name of the first state machine, if the backup has no name for it and it is not the default.
+        on_warning: receives the warnings of each parent's dry run, and what that could not check.
 
     Raises:
         BackupRefused: a state machine cannot be split.
@@ -73,7 +76,7 @@ async def multiply_shards(
         children: dict[GroupId, tuple[SnapshotMeta, int]] = {}
         for name in sorted(shards):
             while (split := running_split(listed.splits, name)) and split.next_parent is not None:
-                listed = _divide_next(file, listed, split, classes[name], folder, children)
+                listed = _divide_next(file, listed, split, classes[name], folder, children, on_warning)
             assert split is not None, f"the split of {name} has begun"
             finished = replace(split, finished_at=max(contents.header.taken_at, 1))
             listed = steps.remove_parents(steps.finish(listed, split, finished.finished_at), finished)
@@ -168,6 +171,7 @@ def _divide_next(
     machine: type[StateMachine],
     folder: Path,
     children: dict[GroupId, tuple[SnapshotMeta, int]],
+    on_warning: Callable[[str], None],
 ) -> GroupList:
     """Write the next parent's children to `folder`, add their metadata and digests to `children`, and list them."""
     parent = split.parents[len(split.seals)]
@@ -179,7 +183,7 @@ def _divide_next(
             "without --shards, and then run `raftlog machine split`"
         )
     attempt = Attempt(listed.changes + 1, Membership.of_voters(old.members))
-    for child in _divide(listed.name_of(parent), Applier(machine, group=parent), pieces, split):
+    for child in _divide(listed.name_of(parent), Applier(machine, group=parent), pieces, split, on_warning):
         head = StreamReader(child.pieces).head()
         membership = attempt.first_membership(head.versions or old.versions, old.restored_at)
         children[child.group] = (
@@ -198,17 +202,26 @@ def _divide_next(
     )
 
 
-def _divide(name: str, parent: Applier, pieces: list[bytes], split: Split) -> Iterator[ChildState]:
+def _divide(
+    name: str, parent: Applier, pieces: list[bytes], split: Split, on_warning: Callable[[str], None]
+) -> Iterator[ChildState]:
     try:
         # The restored nodes check only the children, which this class has written.
         deployment = StreamReader(pieces).head().deployment
         if deployment is not None and not parent.may_run(deployment.code):
             Takeover(parent, accepts_loss=False).restore(pieces)
-        for child in Division(split.children_of(parent.group), split.shards).of_snapshot(parent, pieces):
-            Applier(parent.class_versions.make, group=child.group).restore(
-                child.pieces
-            )  # fail now, not on the nodes
-            yield child
+        children = split.children_of(parent.group)
+        copy = Applier(parent.class_versions.make, group=parent.group, checks_code=False)
+        copy.restore(pieces)
+        report = dry_run_division(copy, children, split.shards, ())
+        if report.problem:
+            raise NotDivisible(report.problem)
+        for warning in report.warnings:
+            on_warning(warning)
+        on_warning(
+            f"a backup has no calls, so the callers of {split.name} were not checked: see `raftlog docs splitting`"
+        )
+        yield from Division(children, split.shards).of_snapshot(parent, pieces)
     except StateLost as loss:
         raise BackupRefused(
             f"{name} cannot be divided by this class, because {loss}: use the code from the time of the backup"

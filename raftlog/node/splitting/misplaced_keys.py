@@ -1,0 +1,141 @@
+"""`MisplacedKeys`, which reports the entries of `ByKey` attributes that are stored in a shard which does not own them.
+
+Calls with such a key go to another shard, and miss the entry. The command has already changed the state and cannot be
+undone, so the check only reads, and results stay as they are.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from typing import Any, Final
+
+from sortedcontainers import SortedSet
+
+from raftlog.core.entry import EntryKind, decode_commands
+from raftlog.core.ids import Index
+from raftlog.machine.division import attributes_marked, unwrapped_class, unwrapped_machine
+from raftlog.machine.saving.marks import ByKey
+from raftlog.machine.shard_key import shard_of_key
+from raftlog.node.applying.apply_queue import Applied, ApplyQueue
+from raftlog.node.conditions import Condition, Problem
+from raftlog.node.context import GroupContext
+from raftlog.transport.peer.connection_log import ERROR, OnEvent
+from raftlog.util.log_events import LogEvent
+
+_SMALL: Final = 64
+"""The max size of a container without an order of insertion that is checked whole after each command."""
+_KEYS_PER_STEP: Final = 1000
+_STEP_SECONDS: Final = 0.05
+"""The pause after each step of a scan, for each replica of the node. Scans then take about 1 % of a processor."""
+_SCAN_DELAY_SECONDS: Final = 0.5
+
+
+class MisplacedKeys:
+    """Checks the newest keys before commands are answered, and all keys in the background after each change.
+
+    The background scan is complete: it also covers sets, restored states and repairs. The first check only adds speed,
+    and the name of the command.
+    """
+
+    def __init__(self, context: GroupContext, queue: ApplyQueue, on_event: OnEvent) -> None:
+        self._context = context
+        self._queue = queue
+        self._on_event = on_event
+        listed = context.wal.listed.find(queue.applier.group)
+        self._shard, self._shards = (listed.shard, listed.shards) if listed else (0, 0)
+        newest = unwrapped_class(queue.applier.class_versions.newest)
+        self._names = attributes_marked(newest, ByKey) if self._shards > 1 else []
+        self.is_enabled = bool(self._names)
+        self._ends: dict[str, tuple[int, object]] = {}
+        """The size and the newest key of each container at its last check."""
+        self._found: dict[str, tuple[object, str]] = {}
+        """For each attribute, one misplaced key and its description."""
+        self._scanned: Index = 0
+        self._is_scanning = False
+
+    def conditions(self) -> Iterator[Condition]:
+        for _, sentence in self._found.values():
+            yield Condition(Problem.KEY_MISPLACED, sentence)
+
+    def on_applied(self, entries: Sequence[Applied]) -> None:
+        """Check the keys that a time slice has probably added. No command or query may be running."""
+        for name, container in self._containers():
+            is_dict, earlier = isinstance(container, dict), self._ends.get(name, (len(container) - 1, None))
+            end = self._ends[name] = (
+                len(container),
+                next(reversed(dict.keys(container)), None) if is_dict else None,
+            )
+            if end == earlier or name in self._found:
+                continue
+            if is_dict:  # a command may also have removed a key for each one that it has added
+                count = max(end[0] - earlier[0], sum(len(each.results) for each in entries)) + 1
+                self._check(name, islice(reversed(dict.keys(container)), count), entries)
+            elif len(container) <= _SMALL:
+                self._check(name, _keys_of(container), entries)
+        self.scan_if_changed()
+
+    def scan_if_changed(self) -> None:
+        """Start a background scan if the state has changed since the last scan."""
+        if not self._is_scanning and self._scanned != self._queue.applied and self._queue.can_serve:
+            self._is_scanning = True
+            self._context.start_background(self._scan())
+
+    async def _scan(self) -> None:
+        queue = self._queue
+        while self._scanned != queue.applied and queue.can_serve:
+            await asyncio.sleep(_SCAN_DELAY_SECONDS)
+            while queue.running:  # noqa: ASYNC110 - a long command is rare
+                await asyncio.sleep(_STEP_SECONDS)
+            self._scanned, containers = queue.applied, dict(self._containers())
+            self._found = {
+                name: found for name, found in self._found.items() if found[0] in containers.get(name, ())
+            }
+            copies = {
+                name: list(_keys_of(each)) for name, each in containers.items() if name not in self._found
+            }
+            del containers  # the state may be replaced during the scan
+            for name, keys in copies.items():
+                while keys and name not in self._found:
+                    self._check(name, keys[-_KEYS_PER_STEP:])
+                    share = min(len(keys) / _KEYS_PER_STEP, 1)
+                    del keys[-_KEYS_PER_STEP:]
+                    await asyncio.sleep(share * _STEP_SECONDS * len(self._context.wal.groups()))
+        self._is_scanning = False
+
+    def _containers(self) -> Iterator[tuple[str, Any]]:
+        machine = unwrapped_machine(self._queue.applier.machine)
+        # Until a migration, the attributes belong to an older class, which may key them differently.
+        if type(machine).version == self._queue.applier.class_versions.version:
+            for name in self._names:
+                if isinstance(container := getattr(machine, name, None), dict | set | frozenset | SortedSet):
+                    yield name, container
+
+    def _check(self, name: str, keys: Iterable[Any], entries: Sequence[Applied] = ()) -> None:
+        for key in keys:
+            try:
+                shard = shard_of_key(key, self._shards)
+            except (TypeError, ValueError):  # no call can have such a key
+                continue
+            if shard != self._shard:
+                self._report(name, key, shard, entries)
+                return
+
+    def _report(self, name: str, key: object, shard: int, entries: Sequence[Applied]) -> None:
+        applier = self._queue.applier
+        payloads = (each.entry.payload for each in entries if each.entry.kind is EntryKind.COMMANDS)
+        methods = dict.fromkeys(
+            applier.method_of(command) for each in payloads for command in decode_commands(each)
+        )
+        sentence = (
+            f"{' or '.join(islice(methods, 5)) or 'a command'} has stored the key {key!r:.100} of shard {shard} in the "
+            f"ByKey attribute {name} of shard {self._shard}, where calls with that key do not find it: correct the "
+            "command, and move the entry (`raftlog docs splitting`)"
+        )
+        self._found[name] = key, sentence
+        self._on_event(sentence, {"kind": LogEvent.UNSEEN_FAULT, "index": self._queue.applied, **ERROR})
+
+
+def _keys_of(container: Any) -> Iterator[Any]:
+    """Iterate over a container without running the user's code, and without sorting an ordered set."""
+    base: Any = next(kind for kind in (dict, set, frozenset, SortedSet) if isinstance(container, kind))
+    return iter(base.__iter__(container))

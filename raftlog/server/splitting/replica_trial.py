@@ -1,0 +1,234 @@
+"""`ReplicaTrial`, which checks one replica's live calls against the rules for more shards.
+
+A trial cannot change a result, because it never touches the replica's state: it gets copies of the calls, reads the
+log, and runs the user's code on copies of the state, on its own thread. Whatever it cannot keep up with is counted.
+"""
+
+import asyncio
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from raftlog.admin.values import TrialRecord
+from raftlog.checks.shadow_shards import ShadowShards, own_calls
+from raftlog.core.entry import Entry
+from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.children import Division
+from raftlog.machine.division import unwrapped_class
+from raftlog.machine.sharding import MalformedCall, call_in
+from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, routing_risk
+from raftlog.node.replica import Replica
+from raftlog.node.splitting.state_copier import StateCopier
+from raftlog.storage import CompactedLog
+from raftlog.util.text import describe_error, printable
+
+_MAX_PENDING: Final = 50_000
+_MAX_PENDING_BYTES: Final = 16 << 20
+_READ_BYTES: Final = 256 << 10
+_SLICE: Final[Micros] = 3_000
+_MAX_WORK_SECONDS: Final = 600.0
+"""The time after which a copy, or a call in a copy, counts as endless."""
+_RETRY_AFTER: Final[Micros] = 10_000_000
+_UNCHECKED: Final = "unchecked"
+
+
+class ReplicaTrial:
+    """Adds the findings of one replica to a `TrialRecord`. The owner calls `step` repeatedly, and finally `close`."""
+
+    def __init__(self, replica: Replica, record: TrialRecord, children: Mapping[int, GroupId]) -> None:
+        self.replica = replica
+        self._record = record
+        self._children = children
+        self._clock = replica.context.clock
+        self._class = unwrapped_class(replica.applier.class_versions.newest)
+        self._needs_state = bool(own_calls(self._class))
+        self._runner = replica.context.offload.runner()
+        self._pending = deque[tuple[bytes, str]]()
+        self._queued_bytes = self._checked_bytes = 0
+        """Two totals, because different threads add and remove calls."""
+        self._senders = OrderedDict[int, str]()
+        """The last client that sent a call, by the hash of the call. The log does not name clients."""
+        self._shadow: ShadowShards | None = None
+        self._entries = deque[Entry]()
+        self._copy_at: Micros = 0
+        self._checked_to: Index | None = None
+        self._risks = deque[tuple[Risk, str, bool]]()
+        """The thread's new risks, each with its client and `Finding.is_replicated`."""
+        replica.call_samples.watcher = self
+
+    def close(self) -> None:
+        """Stop checking, and free the copies."""
+        self.replica.call_samples.watcher = self._shadow = None
+        self._runner.close()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the trial has the copies that it needs, or has recorded why it cannot make them."""
+        return self._shadow is not None or not self._needs_state or bool(self._copy_at)
+
+    @property
+    def backlog(self) -> int:
+        """The number of calls and log entries that wait to be checked."""
+        entries = 0 if self._shadow is None else self.replica.applied - self._shadow.whole.applied.index
+        return len(self._pending) + max(entries, 0)
+
+    # -- `CallWatcher`
+
+    def on_call(self, body: bytes, client: str) -> None:
+        self.on_sender(body, client)
+        self._record.calls += 1
+        if (
+            len(self._pending) < _MAX_PENDING
+            and self._queued_bytes - self._checked_bytes < _MAX_PENDING_BYTES
+        ):
+            self._queued_bytes += len(body)
+            self._pending.append((body, self._senders.get(hash(body), "")))
+        else:
+            self._add(Risk("calls", _UNCHECKED, "came faster than the trial could check them"))
+
+    def on_sender(self, body: bytes, client: str) -> None:
+        if client:
+            self._senders[hash(body)] = client
+            self._senders.move_to_end(hash(body))
+            if len(self._senders) > _MAX_PENDING:
+                self._senders.popitem(last=False)
+
+    def on_feature(self, risk: Risk, client: str) -> None:
+        self._add(risk, client)
+
+    # -- checking
+
+    async def step(self) -> None:
+        """Copy the state if necessary, and check calls for a few milliseconds."""
+        try:
+            if self._needs_state and self._shadow is None and self._clock.monotonic() >= self._copy_at:
+                await self._copy_state()
+            await self._read_entries()
+            if self._pending or self._entries:
+                await self._run(self._check_some)
+        except CompactedLog:
+            self._shadow = None
+        except Exception as error:  # noqa: BLE001 - a trial must not stop its node
+            self._shadow, self._copy_at = None, self._clock.monotonic() + _RETRY_AFTER
+            self._add(
+                Risk("the state", _UNCHECKED, f"could not be divided or followed: {describe_error(error)}")
+            )
+        while self._risks:
+            risk, client, is_replicated = self._risks.popleft()
+            self._add(risk, client, is_replicated=is_replicated)
+        if (shadow := self._shadow) is not None:
+            self._checked_to = shadow.whole.applied.index
+            self._record.seen = tuple(sorted(shadow.seen.union(self._record.seen)))
+            if shadow.is_outdated or self.replica.is_standby:
+                self._shadow = None
+        if self._shadow is None:
+            self._entries.clear()
+
+    def check_sessions(self) -> None:
+        """Record that sessions own data. The dry run sees only the sessions that are open at its moment."""
+        is_known = any(finding.subject == BOUND_SESSIONS.subject for finding in self._record.findings)
+        if (
+            not is_known
+            and not self.replica.apply_queue.running
+            and self.replica.applier.sessions.has_bindings
+        ):
+            self._add(BOUND_SESSIONS, is_replicated=True)
+
+    async def _copy_state(self) -> None:
+        replica = self.replica
+        if replica.serving and not replica.is_standby:
+            if (
+                pieces := await StateCopier(replica, lambda: replica.applier.seal is None).serialize()
+            ) is not None:
+                await self._run(partial(self._divide, pieces))
+        if self._shadow is not None and self._checked_to is not None:
+            if (missed := self._shadow.whole.applied.index - self._checked_to) > 0:
+                risk = Risk("log entries", _UNCHECKED, "were skipped while the trial copied the state again")
+                self._add(risk, count=missed, is_replicated=True)
+
+    def _divide(self, pieces: Sequence[bytes]) -> None:
+        applier, shards = self.replica.applier, self._record.shards
+
+        def restore(group: GroupId, state: Sequence[bytes]) -> Applier:
+            copy = Applier(self._class, group=group, skipped=applier.skipped, checks_code=False)
+            copy.restore(state)
+            return copy
+
+        division, children = Division(self._children, shards), {}
+        for part in division.parts:
+            copy = restore(applier.group, pieces)
+            copy.rewind_as_child(applier.group)  # drops the unhandled events, for which a real split waits
+            children |= {
+                child.group: restore(child.group, child.pieces) for child in division.of_copy(copy, part)
+            }
+        by_shard = {shard: children[group] for shard, group in self._children.items()}
+        self._shadow = ShadowShards(restore(applier.group, pieces), by_shard, shards, self._on_risk)
+
+    async def _read_entries(self) -> None:
+        if self._shadow is not None and not self._entries:
+            wal, group = self.replica.context.wal, self.replica.group
+            first, last = (
+                self._shadow.whole.applied.index + 1,
+                min(self.replica.applied, wal.recovered(group).last),
+            )
+            if first <= last:
+                self._entries += await wal.read(group, first, last, max_bytes=_READ_BYTES)
+
+    def _check_some(self) -> None:
+        deadline, shadow = self._clock.monotonic() + _SLICE, self._shadow
+        while shadow is not None and self._entries and not shadow.is_outdated:
+            shadow.whole.apply(self._entries.popleft())
+            if self._clock.monotonic() >= deadline:
+                break
+        deadline = self._clock.monotonic() + _SLICE
+        while self._pending and self._clock.monotonic() < deadline:
+            body, client = self._pending.popleft()
+            self._checked_bytes += len(body)
+            with suppress(MalformedCall):
+                call = call_in(self._class, body)
+                if risk := routing_risk(self._class, call, body, self._record.shards):
+                    self._risks.append((risk, client, False))
+                if call.is_query and shadow is not None and not shadow.is_outdated:
+                    shadow.query(body)
+
+    def _on_risk(self, risk: Risk, body: bytes) -> None:
+        self._risks.append((risk, self._senders.get(hash(body), ""), not call_in(self._class, body).is_query))
+
+    def _add(self, risk: Risk, client: str = "", *, count: int = 1, is_replicated: bool = False) -> None:
+        record, group = self._record, self.replica.group
+        for finding in record.findings:
+            if finding.group == group and finding.subject == risk.subject and finding.kind == risk.kind:
+                break
+        else:
+            finding = Finding(
+                subject=risk.subject,
+                kind=risk.kind,
+                text=printable(risk.text[:1000]),
+                group=group,
+                is_replicated=is_replicated,
+            )
+            record.findings += (finding,)
+        finding.add(count, [printable(client)], self._clock.wall())
+
+    async def _run(self, work: Callable[[], None]) -> None:
+        """Run work on the trial's thread. Raises RuntimeError if the work raises or does not end."""
+        ended, errors = asyncio.Event(), list[str]()
+
+        def guarded() -> None:
+            try:
+                work()
+            except BaseException as error:  # noqa: BLE001 - the state machine's own code
+                errors.append(describe_error(error))
+
+        if not self._runner.run(guarded, ended.set):
+            try:
+                async with asyncio.timeout(_MAX_WORK_SECONDS):
+                    await ended.wait()
+            except TimeoutError:
+                self._runner.interrupt()
+                raise RuntimeError(f"the work did not end within {_MAX_WORK_SECONDS:g} s") from None
+        if errors:
+            raise RuntimeError(errors[0])

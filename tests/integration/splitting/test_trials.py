@@ -1,0 +1,186 @@
+"""Trials and dry runs name what a split would break, and a mistake after a split is reported."""
+
+import asyncio
+from contextlib import suppress
+from unittest.mock import patch
+
+import pytest
+
+from raftlog import LeadershipLost, Ok, shard_of_key
+from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
+from raftlog.admin.status import cluster_problem, cluster_warnings, settled_status
+from raftlog.server.splitting import replica_trial, trials
+from statemachines.kv import KeyValue, Put
+from tests.integration.splitting.test_tools import operator_of
+from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
+from tests.support.placement import group_list
+from tests.support.split_bank import HERE, THERE, USERS, Bank
+
+pytestmark = pytest.mark.medium
+
+
+async def findings(members, name="bank", shards=2):
+    usage = (await plan_split(members, name, shards)).usage
+    return {(finding.subject, finding.kind): finding.count for finding in usage.findings}
+
+
+async def warnings_of(members):
+    return "\n".join(cluster_warnings(await members.operator.statuses(members.known)))
+
+
+@cluster_test(machine=Bank, nodes=3)
+async def test_a_trial_counts_each_mistake_once_and_leaves_no_trace(world):
+    members = await operator_of(world)
+    async with client_of(world, "c") as client:
+        await client.call(Bank.claim, HERE, "ada")
+        await begin_trial(members, "Bank", 2)
+        await client.call_many(Bank.deposit, [(user, 5) for user in USERS])
+        assert await client.call_many(Bank.balance, [(user,) for user in USERS]) == [Ok(5)] * len(USERS)
+        assert await findings(members) == {}
+        assert cluster_problem(await settled_status(members.operator, members.known, 30)) is None
+
+        await client.call_many(Bank.give, [(HERE, THERE, 1), (HERE, THERE, 1), (HERE, HERE, 1)])
+        await client.call(Bank.give_later, HERE, THERE)
+        await client.call(Bank.charge, HERE)
+        assert not await client.call(Bank.claim, THERE, "ada")
+        assert await client.call_many(Bank.sum_of, [([HERE, THERE],)] * 20) == [Ok(10)] * 20
+        assert (await client.call(Bank.total), await client.call(Bank.is_owed, HERE)) == (60, False)
+    await asyncio.sleep(15)
+    for host in world.hosts:
+        await host.crash()
+        await host.start()
+    await settled_status(members.operator, members.known, 30)
+    assert await findings(members) == {
+        ("Bank.give", "other_shard"): 3,
+        ("Bank.fees", "copied"): 1,
+        ("Bank.claim", "result"): 1,
+        ("Bank.sum_of", "rejected"): 20,
+        ("Bank.total", "no_key"): 1,
+        ("Bank.is_owed", "all_entries"): 1,
+    }
+    assert (await plan_split(members, "bank", 2)).unchecked == [
+        "real calls of Bank.ban, Bank.forget, because there were none recently"
+    ]
+    assert "tries a split of bank" in await warnings_of(members)
+
+    assert all(finding.clients for finding in (await end_trial(members, "bank")).findings)
+    assert (await warnings_of(members), group_list(world).changes) == ("", 0)
+    assert not any([trials.FILE in await host.disk.names() for host in world.hosts])
+
+
+@cluster_test(machine=Bank, nodes=3)
+async def test_a_trial_says_what_it_has_missed(world):
+    members = await operator_of(world)
+    await (absent := follower_of(world)).crash()
+    with patch.object(Bank, "keep_keys", lambda self, owns: 1 / 0):
+        assert len((await begin_trial(members, "bank", 2)).failures) == 1
+    await absent.start()
+    with patch.object(replica_trial, "_MAX_PENDING", 4):
+        async with client_of(world, "c") as client:
+            await client.call_many(Bank.balance, [(HERE,)] * 50)
+    assert (await findings(members)).keys() == {("the state", "unchecked"), ("calls", "unchecked")}
+    gaps = "\n".join((await plan_split(members, "bank", 4)).unchecked)
+    assert "it has no trial" in gaps
+    assert "the trial is for 2" in gaps
+
+
+@cluster_test(machine=KeyValue, nodes=3)
+async def test_a_dry_run_names_only_the_reads_and_features_in_use(world):
+    members = await operator_of(world)
+    async with client_of(world, "c") as client:
+        await client.call(KeyValue.put, HERE, b"")
+        await client.call(KeyValue.get_many, [HERE])
+        plan = await plan_split(members, "kv", 2)
+        assert (plan.warnings, plan.unchecked[0]) == (
+            [],
+            "whether every call of KeyValue.get_many fits one shard",
+        )
+
+        await client.call(KeyValue.get_many, [HERE, THERE])
+        await client.call(KeyValue.store_version)
+        await client.call(KeyValue.put_many, [Put(HERE, b"", session=True)])
+        async with client.pipeline() as pipeline:
+            await pipeline.call(KeyValue.put, THERE, b"")
+        await client.call_many(KeyValue.get, [(HERE,)] * 500)
+        await asyncio.sleep(1)
+        text = "\n".join((await plan_split(members, "kv", 2)).warnings)
+    assert [word for word in ("get_many", "store_version", "session", "pipeline") if word not in text] == []
+
+
+@cluster_test(machine=Bank, nodes=1)
+async def test_a_dry_run_finds_a_rare_command_and_generates_the_unused(world):
+    members = await operator_of(world)
+    async with client_of(world, "c") as client:
+        await client.call(Bank.give, HERE, THERE, 1)
+        await client.call_many(Bank.claim, [(HERE, "ada"), (THERE, "ada")])
+        await client.call_many(Bank.deposit, [(user, 1) for user in USERS] * 200)
+    await (host := leader_of(world)).crash()
+    await host.start()
+    plan = await plan_split(members, "bank", 2)
+    generated = {warning.split()[0]: "generated" in warning for warning in plan.warnings}
+    assert not plan.problem
+    assert generated.items() >= {"Bank.give": False, "Bank.claim": False, "Bank.is_owed": True}.items()
+
+
+@cluster_test(machine=Bank, nodes=3)
+async def test_a_split_ends_its_trial_and_the_shards_can_be_tried_again(world):
+    members = await operator_of(world)
+    await begin_trial(members, "bank", 2)
+    await split_machine(members, "bank", 2)
+    await asyncio.sleep(5)
+    assert await warnings_of(members) == ""
+    await begin_trial(members, "bank", 4)
+    friend = next(user for user in USERS if shard_of_key(user, 4) == (shard_of_key(HERE, 4) + 2) % 4)
+    async with client_of(world, "c") as client:
+        await client.call(Bank.give, HERE, friend, 1)
+    assert await findings(members, shards=4) == {("Bank.give", "other_shard"): 1}
+
+
+@cluster_test(machine=Bank, nodes=1)
+async def test_a_misplaced_key_is_reported_until_it_is_removed(world):
+    members, host = await operator_of(world), leader_of(world)
+    await split_machine(members, "bank", 2)
+    own = [f"{{{HERE}}}{number}" for number in range(3000)]
+    async with client_of(world, "c") as client:
+        await client.call(Bank.ban, HERE, own)
+        await asyncio.sleep(5)
+        assert "ByKey" not in await warnings_of(members)
+        await client.call(Bank.give, HERE, THERE, 1)
+        assert f"Bank.give has stored the key {THERE!r} of shard 1" in await warnings_of(members)
+
+        await client.call(Bank.ban, HERE, [THERE])
+        await members.operator.snapshot(members.known[0], 1)
+        await asyncio.sleep(5)
+        await host.crash()
+        await host.start()
+        await asyncio.sleep(10)
+        assert (await warnings_of(members)).count("ByKey attribute") == 2
+        await client.call(Bank.forget, HERE, THERE)
+        await asyncio.sleep(5)
+        assert "attribute balances" not in await warnings_of(members)
+
+
+@cluster_test(machine=Bank, nodes=3)
+async def test_one_node_at_a_time_is_leading_through_two_splits(world):
+    members, terms, inside = await operator_of(world), [], set()
+
+    async def lead(host):
+        while True:
+            with suppress(LeadershipLost):
+                async with host.server.leading() as term:
+                    terms.append(term)
+                    inside.add(host)
+                    try:
+                        await asyncio.Future()
+                    finally:
+                        inside.remove(host)
+
+    tasks = [asyncio.create_task(lead(host)) for host in world.hosts]
+    for shards in 2, 4:
+        split = await split_machine(members, "bank", shards)
+        await asyncio.sleep(10)
+        assert [host.node.led_term(split.first_child) for host in inside] == [terms[-1]]
+    assert terms == sorted(set(terms))
+    for task in tasks:
+        assert task.cancel()
+    await asyncio.wait(tasks)
