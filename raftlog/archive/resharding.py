@@ -119,7 +119,10 @@ def _begin(
     """Add the split of a state machine to the list. Raises BackupRefused."""
     names = [group.machine_name for group in listed.topology.machines]
     if name not in names:
-        raise BackupRefused(f"the backup has no state machine {name!r}; it has: {', '.join(names)}")
+        raise BackupRefused(
+            listed.topology.why_not_whole(name)
+            or f"the backup has no state machine {name!r}; it has: {', '.join(names)}"
+        )
     if listed.attached_to(name):
         raise BackupRefused(
             f"{name} has attached groups, so it cannot be sharded: restore it without --shards, and then attach more "

@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING
 
 from raftlog.cli.exit_codes import CommandFailed
+from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_errors import CallError, call_error
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.result import Kind
@@ -66,6 +67,8 @@ def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
     if name:
         served = directory.groups_named(name)[0]
         if kind and kind not in served.classes:
+            if served.group == META_GROUP and (problem := directory.topology.why_not_whole(name)):
+                raise NoSuchMachine(problem)  # after its split, group 0 lists no class
             raise NoSuchMachine(f"the state machine {served.name} runs {served.classes[0]}, not {kind}")
         return name.strip().lower()
     return directory.groups_of_class(kind)[0].machine_name

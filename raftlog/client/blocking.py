@@ -270,9 +270,12 @@ class BlockingClient(BlockingCalls):
         """
         return BlockingStream(_BoundRun(self._threads), make(self._client))
 
-    def shards(self, machine: type[Machine]) -> list[Self]:
+    def shards(self, machine: type[Machine], *, serving: bool = False) -> list[Self]:
         """Return a view of this client for each shard of a state machine, like `Client.shards`."""
-        return [self.machine(shard._route_name) for shard in self._run(self._client.shards(machine))]
+        return [
+            self.machine(shard._route_name)
+            for shard in self._run(self._client.shards(machine, serving=serving))
+        ]
 
     def continues(self, earlier: Position, later: Position) -> bool:
         """Return whether a position continues the events of an earlier position, like `Client.continues`."""

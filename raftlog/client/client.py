@@ -213,10 +213,12 @@ class Client(Calls):
                 if self._own_dialer is not None:
                     await self._own_dialer.close()
 
-    async def shards(self, machine: type[Machine]) -> list[Self]:
+    async def shards(self, machine: type[Machine], *, serving: bool = False) -> list[Self]:
         """Return a view of this client for each shard of a state machine, or only this client if there are no shards.
 
-        The calls of a view keep covering the same keys if its shard is split later.
+        The calls of a view keep covering the same keys if its shard is split later. During a split, the views are
+        those of the old shards, so that a key's shard number selects its view. With `serving`, new shards that have
+        started replace their parents instead, so that each view accepts calls without a key.
 
         Raises:
             CallFailed: the cluster has no such state machine, or cannot be reached.
@@ -231,6 +233,10 @@ class Client(Calls):
         )
         if isinstance(target, Result):
             raise call_error(f"the shards of {machine.name}", target)
+        if serving and target.heirs and router.directory is not None:
+            return [
+                self.machine(StableName(router.directory.topology[id].stable_name)) for id in target.heirs
+            ]
         names = (StableName.of(target.name, shard, target.shards) for shard in range(target.shards))
         return [self.machine(name) for name in names] or [self]
 

@@ -270,13 +270,22 @@ class Topology:
         """Return the error message for a name that selects nothing."""
         parts = GroupName.parse(name.strip().lower())
         if layout := self.layout(parts.layout):
-            if (first := layout[0]).role is GroupRole.CHILD and parts.number < first.shards:
+            if (first := layout[0]).role is GroupRole.CHILD and parts.number_suffix[1:] in map(
+                str, range(first.shards)
+            ):
                 return f"the shard {name!r} has not started yet: wait for the split of {first.machine_name}"
             if first.shards:
                 return f"there is no shard {name!r}: {first.layout} has the shards 0 to {first.shards - 1}"
             if count := len(self.attached_to(first.id)):
                 return f"there is no group {name!r}: {first.name} has the attached groups 1 to {count}"
         return f"the cluster has no state machine {name!r}; it has: {self.listing}"
+
+    def why_not_whole(self, name: str) -> str:
+        """Return the error message if a name stands for only a part of a state machine, or else an empty string."""
+        parts = GroupName.parse(name.strip().lower())
+        if parts.is_whole or parts.machine_name not in self._by_machine:
+            return ""
+        return f"{name} is a part of a state machine: name {parts.machine_name} as a whole"
 
     @property
     def listing(self) -> str:

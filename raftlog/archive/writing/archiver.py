@@ -118,7 +118,8 @@ async def _find_cluster(
     for name in sorted(options.leave_out):
         if name not in names:
             raise ArchiveError(
-                f"the cluster has no state machine {name!r} to leave out; it has: {', '.join(names)}"
+                Topology.of_status(replies[0].machines).why_not_whole(name)
+                or f"the cluster has no state machine {name!r} to leave out; it has: {', '.join(names)}"
             )
         if names[name] == META_GROUP:
             raise ArchiveError(

@@ -1,7 +1,7 @@
 """`raftlog placement`: shows and controls which nodes store the replicas of placed state machines."""
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import click
@@ -15,7 +15,7 @@ from rich.text import Text
 from raftlog.admin import Operator
 from raftlog.admin.group_view import GroupView, group_views, select_groups
 from raftlog.admin.members import Members, placement
-from raftlog.admin.redundancy import Redundancy
+from raftlog.admin.redundancy import GroupRedundancy, Redundancy
 from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses, known_placement
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
@@ -74,14 +74,11 @@ def plan(invocation: Invocation, wait: float | None) -> None:
 @click.argument("name", metavar="SHARD")
 @click.pass_obj
 def explain(invocation: Invocation, name: str) -> None:
-    """Show the replicas of one shard or placed state machine, and why its moves wait."""
+    """Show the replicas of a shard, or of all placed groups of a state machine, and why their moves wait."""
     answers = invocation.run(cluster_statuses)
-    view, *others = _placed_groups(answers, _group_name(name), Topology.logs)
-    if others:
-        raise CommandFailed(
-            f"{name!r} is not the name of one replicated group: name one of {view.name} to {others[-1].name}"
-        )
-    _report_group(invocation, answers, view)
+    name = _group_name(name)
+    views = _placed_groups(answers, name, Topology.logs)
+    _report_groups(invocation, answers, views, as_list=views[0].name != name)
 
 
 @command.command("locate")
@@ -106,7 +103,7 @@ def locate(invocation: Invocation, key: str, machine: str | None) -> None:
     owner = owner_of_key((view.place for view in views), partial(shard_of_key, os.fsencode(key)))
     if owner is None:
         raise CommandFailed(f"the key is not in {machine}: use --machine {names[0]}")
-    _report_group(invocation, answers, next(view for view in views if view.group == owner.id))
+    _report_groups(invocation, answers, [view for view in views if view.group == owner.id], as_list=False)
 
 
 @command.command("move")
@@ -125,7 +122,7 @@ def move(invocation: Invocation, name: str, source: str, target: str, dry_run: b
 @_dry_run_option
 @click.pass_obj
 def cancel(invocation: Invocation, name: str, dry_run: bool) -> None:
-    """Cancel a shard's move, and pin the shard to its nodes.
+    """Cancel the move of a shard, or all moves of a state machine, and pin those shards to their nodes.
 
     A running repair or drain goes to another node instead. A repair or drain that has not begun cannot be cancelled.
     """
@@ -294,31 +291,42 @@ def _placed_groups(
     )
 
 
-def _report_group(invocation: Invocation, answers: NodeStatuses, view: GroupView) -> None:
-    """Print the replicas and the moves of one group. Without a leader of group 0, the moves are unknown."""
-    views = group_views(answers.values())
-    counted = Redundancy(answers, views).count(view)
+def _report_groups(
+    invocation: Invocation, answers: NodeStatuses, chosen: Sequence[GroupView], *, as_list: bool
+) -> None:
+    """Print the replicas and the moves of groups. Without a leader of group 0, the moves are unknown."""
+    views, status = group_views(answers.values()), known_placement(answers)
+    redundancy = Redundancy(answers, views)
+    described = [_describe_group(view, views[0], redundancy.count(view), status) for view in chosen]
+    invocation.report(
+        {"groups": [value for value, _ in described]} if as_list else described[0][0],
+        *[line for _, lines in described for line in (Text(), *lines)][1:],
+        *(Text(printable(warning)) for warning in (status.warnings if status else ())),
+    )
+
+
+def _describe_group(
+    view: GroupView, first: GroupView, counted: GroupRedundancy, status: PlacementStatus | None
+) -> tuple[Mapping[str, object], Sequence[RenderableType]]:
+    """Return a group's JSON value and its lines. `first` is the view of group 0, which knows all members."""
     leader = view.leader.node.node_id if view.leader is not None and counted.has_leader else 0
-    addresses = {member.id: member.client_address for member in views[0].newest.members}
+    addresses = {member.id: member.client_address for member in first.newest.members}
     replicas = [
         {
-            "node": views[0].name_of(node),
+            "node": first.name_of(node),
             "address": addresses.get(node),
             "role": "leader" if node == leader else "voter" if node in counted.voters else "arriving",
             "problem": counted.missing.get(node),
         }
-        for node in sorted(
-            {*counted.voters, *view.listed.wanted}, key=lambda node: views[0].name_of(node) or ""
-        )
+        for node in sorted({*counted.voters, *view.listed.wanted}, key=lambda node: first.name_of(node) or "")
     ]
-    status = known_placement(answers)
     moving = [move for move in status.moving if move.name == view.name] if status else []
     planned = [move for move in status.planned if move.name == view.name] if status else []
     is_pinned = status is not None and view.name in status.pinned
     value = {
         "name": view.name,
         "shard": view.listed.shard if view.listed.shards else None,
-        "leader": views[0].name_of(leader),
+        "leader": first.name_of(leader),
         "replicas": replicas,
         **(
             {"pinned": is_pinned, "moving": to_builtins(moving), "planned": to_builtins(planned)}
@@ -326,15 +334,13 @@ def _report_group(invocation: Invocation, answers: NodeStatuses, view: GroupView
             else dict.fromkeys(("pinned", "moving", "planned"))
         ),
     }
-    invocation.report(
-        value,
+    return value, (
         Text(printable(f"{view.name}{', pinned to its nodes' if is_pinned else ''}")),
         _table(_REPLICA_COLUMNS, ([cell or "" for cell in replica.values()] for replica in replicas)),
         Text(),
         _moves_table(moving, planned)
         if status
         else Text("the moves are unknown: no leader has polled the nodes"),
-        *(Text(printable(warning)) for warning in (status.warnings if status else ())),
     )
 
 

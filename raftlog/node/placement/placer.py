@@ -575,6 +575,10 @@ class Placer:
         """Return a placement on the present members, if the change gives replicas to a state machine on all nodes."""
         if listed.attached_to(change.machine):
             return {}  # the change applies to the attached groups, whose home stays on all nodes
+        if (problem := listed.topology.why_not_whole(change.machine)) and not listed.groups_of(
+            change.machine
+        ):
+            raise MachineNotChanged(problem)
         if change.machine == self._machines.first_machine.name:
             if running_split(listed.splits, change.machine) is not None:
                 return {}

@@ -4,11 +4,10 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from raftlog.core.group_list import MAX_GROUPS, GroupList, ListedGroup
+from raftlog.core.group_list import MAX_GROUPS, GroupList
 from raftlog.core.ids import GroupId, NodeId
 from raftlog.core.placement import Placement, PlacementChange, PlacementPolicy
 from raftlog.core.split import running_split
-from raftlog.core.topology import GroupName
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.node.placement.planner import (
     ClusterState,
@@ -44,10 +43,6 @@ def apply_change(
     )
     current, placements = listed.placements, dict[GroupId, Placement]()
     if change.machine:
-        if GroupName.parse(change.machine).number_suffix:
-            raise MachineNotChanged(
-                f"all shards have the same number of replicas: name {GroupName.parse(change.machine).layout}"
-            )
         for group in _covered_by(listed, change.machine):
             placements[group] = replace(current[group], replicas=change.replicas)
     if change.unpin:
@@ -65,17 +60,18 @@ def apply_change(
             if change.source in current[child].wanted and change.target not in current[child].wanted:
                 placements[child] = replace(_move(cluster, child, change.source, change.target), pinned=True)
     elif change.cancel:
-        cancelled = find_group(listed, change.cancel)
-        placements[cancelled] = _cancel(cluster, cancelled)
+        placements |= _cancel_all(cluster, change.cancel)
     return policy, {group: new for group, new in placements.items() if new != current[group]}
 
 
 def find_group(listed: GroupList, name: str) -> GroupId:
     """Return the placed group with this name, such as `carts.3`. Raises MachineNotChanged."""
-    groups = _groups_of(listed, GroupName.parse(name).layout)
+    if not (groups := [group for group in listed.topology.storing(name) if listed.placement_of(group.id)]):
+        raise _not_placed(listed, name)
     for group in groups:
         if group.name == name:
             return group.id
+    groups = [group for group in groups if group.serves] or groups
     names = groups[0].name if len(groups) == 1 else f"one of {groups[0].name} to {groups[-1].name}"
     raise MachineNotChanged(f"{name!r} is not the name of one replicated group: name {names}")
 
@@ -114,14 +110,11 @@ def _children_with_name_of(listed: GroupList, group: GroupId) -> list[GroupId]:
     return topology.heirs(group) if topology.is_parent(group) and topology[group].is_public else []
 
 
-def _groups_of(listed: GroupList, machine: str) -> list[ListedGroup]:
-    if groups := [group for group in listed.groups if group.machine_name == machine and group.placement]:
-        return groups
-    raise _not_placed(listed, machine)
-
-
 def _not_placed(listed: GroupList, machine: str) -> MachineNotChanged:
-    names = ", ".join(dict.fromkeys(group.machine_name for group in listed.groups if group.placement))
+    topology = listed.topology
+    if topology.why_not_whole(machine) and not topology.storing(machine):
+        return MachineNotChanged(topology.why_unknown(machine))
+    names = ", ".join(dict.fromkeys(topology[group].machine_name for group in listed.placements))
     return MachineNotChanged(
         f"the cluster has no placed state machine {machine!r}; those that were added with --replicas "
         f"or --shards are: {names or 'none'}"
@@ -166,19 +159,33 @@ def _move(cluster: ClusterState, group: GroupId, source: NodeId, target: NodeId)
     return placement.moved_to({*placement.wanted, target} - {source}, listed.changes + 1)
 
 
-def _cancel(cluster: ClusterState, group: GroupId) -> Placement:
+def _cancel_all(cluster: ClusterState, name: str) -> dict[GroupId, Placement]:
+    """Return the placements without the moves of a shard, or of all groups of a state machine."""
+    planned: dict[GroupId, set[Reason]] = {}
+    for move in plan_moves(cluster):
+        planned.setdefault(move.group, set()).add(move.reason)
+    # A pinned group counts, so that the request can be repeated.
+    cancelled = {
+        group: _cancel(cluster, group, old, planned.get(group, set()))
+        for group in _covered_by(cluster.listed, name)
+        if (old := cluster.listed.placement_of(group))
+        and (old.wanted != old.nodes or old.pinned or group in planned)
+    }
+    if not cancelled:
+        raise MachineNotChanged(f"{name} has no move that could be cancelled")
+    return cancelled
+
+
+def _cancel(cluster: ClusterState, group: GroupId, placement: Placement, reasons: set[Reason]) -> Placement:
     """Return a group's placement without its running or planned move. A move that is needed goes to another node."""
     listed = cluster.listed
-    placement, name = listed.placements[group], listed.name_of(group)
+    name = listed.name_of(group)
     if placement.wanted == placement.nodes:
-        reasons = {move.reason for move in plan_moves(cluster) if move.group == group}
         if needed := sorted(reasons - {Reason.ZONES, Reason.BALANCE}):
             raise MachineNotChanged(
                 f"the move of {name} has not begun, and is needed ({needed[0]}): hold it back with "
                 "`raftlog placement pause`, or choose its target with `raftlog placement move`"
             )
-        if not (reasons or placement.pinned):
-            raise MachineNotChanged(f"{name} has no move that could be cancelled")
         return replace(placement, pinned=True)
     is_needed = len(placement.nodes) != placement.replicas or any(
         cluster.must_leave(group, node) for node in placement.nodes if node not in placement.wanted

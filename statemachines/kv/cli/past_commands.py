@@ -207,7 +207,7 @@ def _print_rollback(raftlog: Invocation, counts: Counter[str], before: int | Non
 def _read_diffs(
     client: BlockingClient, prefix: str, since: int | datetime, until: int | datetime | None
 ) -> list[_ShardDiff]:
-    shards = [client] if has_shard_tag(prefix) else client.shards(KeyValue)
+    shards = [client] if has_shard_tag(prefix) else client.shards(KeyValue, serving=True)
     if len(shards) > 1 and (isinstance(since, int) or isinstance(until, int)):
         raise click.UsageError(
             "each shard counts its own versions: give a time, or one shard as in --machine NAME.0"

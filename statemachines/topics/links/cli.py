@@ -17,7 +17,16 @@ from typing import Any, BinaryIO, TypeVar
 import click
 import msgspec
 
-from raftlog import BlockingClient, Invocation, NotText, RetentionLimit, Seconds, decode_text, printable
+from raftlog import (
+    BlockingClient,
+    CallFailed,
+    Invocation,
+    NotText,
+    RetentionLimit,
+    Seconds,
+    decode_text,
+    printable,
+)
 from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.link_state import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink
@@ -76,6 +85,7 @@ def follow(
 
     Without --table, copy the events of SOURCE. Each change arrives once and in order, in Debezium's format. The
     cluster keeps the connector running after this command returns, and repeating the command changes nothing.
+    A sharded SOURCE gets one connector for each shard.
 
     A missing topic for a table is created with cleanup.policy=compact; create the topic first for other settings.
     You cannot delete a topic while a connector uses it. See `raftlog docs connectors`.
@@ -182,7 +192,9 @@ def unlink(raftlog: Invocation, name: str) -> None:
 def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
     """Add connectors and wait for each to start. A new one that fails is removed, with a topic created for it."""
     with raftlog.connect(Topics) as client:
-        states = list[LinkState]()
+        states, wanted, shards = list[LinkState](), links[0], _count_shards(client, links[0])
+        if isinstance(wanted, EventsLink) and shards > 1:
+            links = _for_each_shard(raftlog, wanted, shards, client.call(Topics.links, wanted.topic))
         for link in links:
             is_new = _find(client, link) is None
             had_topic = bool(client.call(Topics.topics, [link.written]))
@@ -203,7 +215,49 @@ def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
                 _roll_back(client, link, had_topic=had_topic)
                 raise raftlog.refuse(f"{state.status.error}{_added(states)}")
             states.append(state)
+        if shards > 1 and _count_shards(client, wanted) != shards:
+            raise raftlog.refuse(
+                f"{wanted.machine} was split meanwhile, so new connectors may miss keys: unlink them, and try again"
+            )
         _show(raftlog, states)
+
+
+def _count_shards(client: BlockingClient, link: Link) -> int:
+    """Return the number of logs that have the events of a connector's source."""
+    with suppress(CallFailed):  # the connector itself reports an unknown source
+        if isinstance(link, EventsLink):
+            return len(client.machine(link.machine).shards(Topics))  # a name overrides the class
+    return 1
+
+
+def _for_each_shard(
+    raftlog: Invocation, link: EventsLink, shards: int, states: Sequence[LinkState]
+) -> Sequence[Link]:
+    """Return the connectors for a sharded source, given the existing connectors of their topic.
+
+    A connector continues with the new shards after a split, so further connectors would copy each event twice.
+    """
+
+    def divided(count: int) -> list[EventsLink]:
+        return [
+            msgspec.structs.replace(
+                link, name=f"{link.name}.{shard}-of-{count}", machine=f"{link.machine}.{shard}"
+            )
+            for shard in range(count)
+        ]
+
+    links = divided(shards)
+    sources = {link.machine, *(each.machine for each in links)}
+    existing = {state.link.name for state in states if state.link.machine in sources}
+    if existing <= {each.name for each in links}:
+        return links
+    for earlier in ([link], *(divided(count) for count in range(2, shards + 1) if shards % count == 0)):
+        if existing >= {each.name for each in earlier}:
+            return earlier
+    raise raftlog.refuse(
+        f"the connector {min(existing)} already copies events of {link.machine} to {link.topic}: choose another "
+        f"--topic, or follow single shards, such as {link.machine}.0; no connector was created"
+    )
 
 
 def _roll_back(client: BlockingClient, link: Link, *, had_topic: bool) -> None:

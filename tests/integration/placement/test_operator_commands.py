@@ -142,4 +142,5 @@ async def test_a_key_is_located_and_its_shard_is_moved_by_hand(tmp_path, monkeyp
             True,
         )
         assert (await output_of("placement", "limit", "--bytes", "1MiB"))["bytes_per_second"] == 1 << 20
-        assert "name one of carts.0 to carts.2" in await error_of("placement", "explain", "carts")
+        explained = (await output_of("placement", "explain", "carts"))["groups"]
+        assert [each["name"] for each in explained] == ["carts.0", "carts.1", "carts.2"]

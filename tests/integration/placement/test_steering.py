@@ -49,6 +49,21 @@ async def test_manual_moves_are_not_undone_until_the_shards_are_unpinned(world):
 
 
 @cluster_test()
+async def test_a_state_machines_name_cancels_the_moves_of_all_its_shards(world):
+    groups = await add_placed(world, "t", Tally, shards=2, replicas=1)
+    origins = [hosts_of(world, group)[0] for group in groups]
+    [spare] = set(world.hosts) - set(origins)
+    block_replicas(spare)
+    for shard, origin in enumerate(origins):
+        await request(world, move=f"t.{shard}", source=origin.id, target=spare.id)
+    for _ in range(2):  # the request may be repeated
+        await request(world, cancel="t")
+        assert [group_list(world).placement_of(group).wanted for group in groups] == [
+            (each.id,) for each in origins
+        ]
+
+
+@cluster_test()
 async def test_a_cancelled_drain_goes_to_another_node_if_there_is_one(world):
     [group] = await add_placed(world, "t", Tally, replicas=1)
     [origin] = hosts_of(world, group)
@@ -79,7 +94,8 @@ async def test_impossible_requests_say_why(world):
     for fields, message in [
         ({"move": "t"}, "name one of t.0 to t.1"),
         ({"cancel": "u.0"}, "no placed state machine 'u'"),
-        ({"unpin": "t.2"}, "no placed state machine 't.2'"),
+        ({"unpin": "t.2"}, "no shard 't.2': t has the shards 0 to 1"),
+        ({"cancel": "t"}, r"move of t.1 has not begun, and is needed"),
         (
             {"move": "t.0", "source": holder.id, "target": other.id},
             "move it from one of these nodes to another",
