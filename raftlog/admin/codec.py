@@ -263,8 +263,3 @@ def read_invitation(message: pb.InviteReply) -> Invitation:
     """
     first = MembershipAt(Index(message.index), decode_membership(message.membership))
     return Invitation(ClusterId(message.cluster_id), message.machine, first)
-
-
-def is_attached(entry: ListedMachine) -> bool:
-    """Return whether an entry of a status is an attached group: see `ListedGroup.is_attached`."""
-    return entry.shard > 0 and not entry.shards

@@ -5,7 +5,7 @@ from itertools import groupby
 
 from raftlog.admin.figures import Figures
 from raftlog.admin.group_view import GroupView, group_views
-from raftlog.core.split import public_name
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
@@ -26,10 +26,10 @@ def known_handlers(answers: Iterable[object]) -> list[HandlerStatus]:
 def unreported_groups(answers: Sequence[object]) -> list[str]:
     """Return the names of the state machines and shards that may have handlers, but have no responding replica."""
     views = _serving_groups(answers)
-    without_handlers = {public_name(view.name) for view in views if view.replicas}
-    without_handlers -= {public_name(each.machine) for each in known_handlers(answers)}
+    without_handlers = {view.place.machine_name for view in views if view.replicas}
+    without_handlers -= {machine_name_in(each.machine) for each in known_handlers(answers)}
     return [
-        view.name for view in views if not view.replicas and public_name(view.name) not in without_handlers
+        view.name for view in views if not view.replicas and view.place.machine_name not in without_handlers
     ]
 
 
@@ -68,7 +68,7 @@ def handler_warnings(statuses: Sequence[HandlerStatus]) -> Iterator[str]:
 
 
 def _serving_groups(answers: Iterable[object]) -> list[GroupView]:
-    return [view for view in group_views(answers) if not view.listed.retired]
+    return [view for view in group_views(answers) if view.place.serves]
 
 
 def _by_handler(statuses: Sequence[HandlerStatus]) -> Iterator[tuple[str, list[HandlerStatus]]]:
@@ -76,7 +76,7 @@ def _by_handler(statuses: Sequence[HandlerStatus]) -> Iterator[tuple[str, list[H
 
 
 def _subject(status: HandlerStatus) -> str:
-    return f"handler {status.name} of {public_name(status.machine)}"
+    return f"handler {status.name} of {machine_name_in(status.machine)}"
 
 
 def _events(count: int) -> str:

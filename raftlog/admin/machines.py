@@ -7,14 +7,14 @@ from itertools import pairwise
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.archives import describe_archive
-from raftlog.admin.codec import ListedMachine, is_attached
+from raftlog.admin.codec import ListedMachine
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.status import known_archives
 from raftlog.admin.values import AddedMachine
-from raftlog.core.group_list import shard_name, why_invalid_attached_count, without_shard
+from raftlog.core.group_list import why_invalid_attached_count
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member, Membership
-from raftlog.core.split import is_layout_name, public_name
+from raftlog.core.topology import Topology, machine_name_in, shard_name
 from raftlog.machine.naming import MachineFlag, default_name
 
 _CHECK = "raftlog machine list"
@@ -54,10 +54,12 @@ async def list_machines(members: Members) -> list[MachineRow]:
     if leading is None:
         raise Unled("the leader has stopped responding: try again")
     listed = leading.machines or [ListedMachine(name=default_name(view.machine), machine=view.machine)]
+    topology = Topology.of_status(listed)
+    firsts = {group.id for group in topology.machines}
     splitting = {split.name: split.shards for split in leading.splits if split.state == "running"}
     return [
         MachineRow(
-            name=without_shard(entry.name),
+            name=topology[entry.group].machine_name,
             group=GroupId(entry.group),
             machine=entry.machine,
             spec=entry.spec,
@@ -67,15 +69,11 @@ async def list_machines(members: Members) -> list[MachineRow]:
             ),
             shards=entry.shards,
             replicas=entry.replicas,
-            splitting_into=splitting.get(without_shard(entry.name), 0),
-            attached=tuple(
-                GroupId(other.group)
-                for other in listed
-                if is_attached(other) and without_shard(other.name) == entry.name
-            ),
+            splitting_into=splitting.get(topology[entry.group].machine_name, 0),
+            attached=tuple(topology.attached_to(GroupId(entry.group)).values()),
         )
         for entry in sorted(listed, key=lambda entry: not entry.is_first)
-        if not entry.shard and not is_layout_name(entry.name)
+        if entry.group in firsts
     ]
 
 
@@ -160,10 +158,9 @@ async def remove_machine(members: Members, name: str, *, timeout: float) -> Grou
     """
     rows = await list_machines(members)
     row = next((candidate for candidate in rows if candidate.name == name.strip().lower()), None)
-    if row is None and "." in name and any(each.name == without_shard(name) for each in rows):
-        raise ChangeNotDone(
-            f"{name} names a part of a state machine: only {without_shard(name)} as a whole can be removed"
-        )
+    whole = machine_name_in(name.strip().lower())
+    if row is None and any(each.name == whole for each in rows):
+        raise ChangeNotDone(f"{name} names a part of a state machine: only {whole} as a whole can be removed")
     if row is None:
         raise ChangeNotDone(
             f"the cluster has no state machine {name!r}; it has: "
@@ -222,7 +219,7 @@ async def _silent_replicas(members: Members, membership: Membership, name: str) 
         node
         for reply in replies
         for entry in reply.machines
-        if public_name(entry.name) == name.strip().lower()
+        if machine_name_in(entry.name) == name.strip().lower()
         for node in (entry.nodes if entry.replicas else membership.ids)
     }
     silent = holders - {reply.node_id for reply in replies}

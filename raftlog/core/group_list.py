@@ -19,7 +19,6 @@ from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement, PlacementPolicy
 from raftlog.core.split import Birth, Split
 from raftlog.core.topology import Group, GroupName, GroupRole, Topology
-from raftlog.core.topology import shard_name as shard_name
 
 MAX_GROUPS = 256
 """The max number of state machines in a cluster, and of placed replicas per node."""
@@ -227,10 +226,6 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, w
         return msgspec.structs.replace(
             self.with_placements(placements, policy), changes=changes, cluster=cluster
         )
-
-
-def without_shard(name: str) -> str:
-    return GroupName.parse(name).layout
 
 
 def why_invalid_attached_count(count: int) -> str:

@@ -9,8 +9,8 @@ An unsharded state machine is one parent. Group 0's leader takes one parent at a
    parent's leader lifts the seal. Both are a compare-and-swap on the list, so only one of them happens.
 
 The children's logs continue after the seal's entry. Until the last parent is done, the children have a *layout name*
-such as `carts~12.3`. Then they take over the state machine's name, and the parents become `carts~4.3`. Code that knows
-nothing of splits therefore sees each layout as a state machine of its own.
+such as `carts~12.3`. Then they take over the state machine's name, and the parents become `carts~4.3`. `Topology`
+derives each group's role from these records.
 """
 
 from collections.abc import Iterable
@@ -147,18 +147,3 @@ def replacing_split(splits: Iterable[Split], group: GroupId) -> Split | None:
 def running_split(splits: Iterable[Split], name: str) -> Split | None:
     """Return the unfinished split of a state machine, if it has one."""
     return next((split for split in splits if split.name == name and not split.finished_at), None)
-
-
-def layout_name(machine_name: str, shards: int) -> str:
-    """Return the name of a state machine's former or future groups: `carts~4` for its layout with four shards."""
-    return f"{machine_name}~{shards or 1}"
-
-
-def is_layout_name(name: str) -> bool:
-    """Return whether a name belongs to the parents of a finished split, or to the children of a running split."""
-    return "~" in name
-
-
-def public_name(name: str) -> str:
-    """Return the name by which users know a group's state machine: `carts` for `carts.3` and for `carts~12.3`."""
-    return name.partition(".")[0].partition("~")[0]

@@ -69,10 +69,6 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
         """The name of the group's layout: see `ListedGroup.machine_name`."""
         return GroupName.parse(self.name).layout
 
-    @property
-    def is_attached(self) -> bool:
-        return self.shard > 0 and not self.shards
-
     def emits(self, kinds: Collection[str]) -> bool:
         """Return whether the state machine emits all these event types. Module names, which may differ, are ignored."""
         return _without_modules(kinds) <= _without_modules(self.events)

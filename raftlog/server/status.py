@@ -13,7 +13,6 @@ from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, Take
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
-from raftlog.core.split import replacing_split
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.machine.directory import ServedMachine
@@ -262,7 +261,7 @@ def machine_message(machine: ServedMachine, listed: GroupList) -> pb.ListedMachi
         spec=machine.spec,
         shard=machine.shard,
         shards=machine.shards,
-        retired=replacing_split(listed.splits, machine.group) is not None,
+        retired=listed.topology.is_parent(machine.group),
         is_first=machine.is_first,
     )
     if (placement := listed.placement_of(machine.group)) is not None:

@@ -174,7 +174,8 @@ def find_command(
                 f"the result is the same at every moment that was tried: {last}. If it differed only for a "
                 "short time, name a moment within that time with --from"
             )
-        with archive.at(f"before {culprit.id}", queried[0]) as past:
+        # The command may be in a parent of the named shard.
+        with archive.at(f"before {culprit.id}", CommandRef.parse(culprit.id).machine or queried[0]) as past:
             before = _query_output(question, lambda kind: past)
         bar.hide()
     if invocation.json:

@@ -23,7 +23,6 @@ from raftlog.admin.status import (
     node_values,
 )
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
-from raftlog.core.split import is_layout_name
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.node.applying.apply_queue import RECENT_ENTRIES
 from raftlog.server.access import AccessRole
@@ -88,7 +87,8 @@ class ClusterPage:
                 "self": self._name,
                 "cluster": next((node["cluster"] for node in nodes if node.get("cluster")), None),
                 "machine": next((node["machine"] for node in nodes if node.get("machine")), None),
-                "names": [name for name in names if not is_layout_name(name)],
+                "names": [view.name for view in views if view.place.is_public],
+                "machine_of": {view.name: view.place.machine_name for view in views},
                 "healthy": problem is None,
                 "verdict": problem and sentence(problem),
                 "problems": list(_problems(statuses, views, redundancy.spare)),

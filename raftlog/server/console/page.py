@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, ParamSpec, TypeVar
 import msgspec
 
 from raftlog.admin.record_groups import RecordGroupStatus
+from raftlog.core.topology import shard_name
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
@@ -147,7 +148,7 @@ class ConsolePage:
         ask = self._ask
         if group:
             assert self._ask_group is not None, "this page cannot reach attached groups"
-            ask = partial(self._ask_group, f"{self.machine_name}.{group}")
+            ask = partial(self._ask_group, shard_name(self.machine_name, group))
         value: R = await ask(query, *args, **kwargs)
         return value
 

@@ -15,7 +15,7 @@ from raftlog.core.entry import Command
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
-from raftlog.core.split import is_layout_name, replacing_split
+from raftlog.core.split import replacing_split
 from raftlog.machine.call_errors import CallFailed, CallForbidden
 from raftlog.machine.calls import decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
@@ -249,11 +249,9 @@ class OwnNode:
         if (node := self._node()) is None:
             return {}
         return {
-            machine.name: self.machine_by_id(machine.group)
-            for machine in node.machines.directory.machines
-            if node.machines.class_of(machine.group) is not None
-            and not is_layout_name(machine.name)
-            and not machine.is_attached
+            group.name: self.machine_by_id(group.id)
+            for group in node.machines.directory.topology.groups
+            if group.is_public and not group.is_attached and node.machines.class_of(group.id) is not None
         }
 
     def machine_by_id(self, machine_id: int) -> "OwnNode":
@@ -569,8 +567,8 @@ class OwnNode:
             )
             self._attached_as_of = listed
             self._attached_views = {
-                group.shard: self._attached_views.get(group.shard) or create(group.id)
-                for group in listed.attached_to(listed.name_of(self._group))
+                number: self._attached_views.get(number) or create(group)
+                for number, group in listed.topology.attached_to(self._group).items()
             }
         return self._attached_views
 

@@ -1,6 +1,9 @@
 """The topology gives the same roles and selections from each of its sources."""
 
 import copy
+import re
+from itertools import product
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -147,3 +150,38 @@ def test_any_text_parses_as_a_name(name: str) -> None:
     parts = GroupName.parse(name)
     assert ("".join(parts), parts.machine_name) == (name, machine_name_in(name))
     assert (parts.is_whole, parts.number) == (name in ("", "a"), int(name == "a~4.1"))
+
+
+SPLITS_TEXT = re.compile(
+    r"""(?:partition|split|find|index|startswith|includes|indexOf|startsWith)\(f?["'`](?:\$?{[^}]*})?([.~])["'`]"""
+    r"""|["']([.~])["'] (?:not )?in """
+)
+HANDLES_GROUPS = re.compile(
+    r"GroupId|GroupView|ListedGroup|ListedMachine|ServedMachine|topology|machine_name"
+)
+OTHER_NAMES = re.compile(r"module|spec\b|file\.name|method|query|checksum|CODE|path\.|host")
+OTHER_SPLITS = {
+    "jepsen_like/mutants/mutant.py": 2,  # oracles
+    "raftlog/cli/parameters.py": 1,  # home directories
+    "raftlog/machine/directory.py": 1,  # event types
+    "raftlog/machine/event.py": 2,  # positions
+    "raftlog/storage/snapshots/manifest.py": 1,  # files
+}
+"""The number of further lines in a file that split something other than the name of a group."""
+
+
+def test_only_the_topology_takes_group_names_apart() -> None:
+    """Dots also separate modules and hosts, so a dot counts only in the console and in files that handle groups."""
+    root, found = Path(__file__).parents[3], dict[str, list[str]]()
+    for package, pattern in product(("raftlog", "statemachines", "jepsen_like"), ("*.py", "*.js")):
+        for file in (root / package).rglob(pattern):
+            text = file.read_text()
+            for line in re.findall(r"""(?m)^.*[.~]["'`][), ].*""", text):
+                if (match := SPLITS_TEXT.search(line)) is None:
+                    continue
+                handles_groups = file.suffix == ".js" or HANDLES_GROUPS.search(text)
+                if "~" in match.groups() or (handles_groups and not OTHER_NAMES.search(line)):
+                    found.setdefault(file.relative_to(root).as_posix(), []).append(line.strip())
+    assert found.pop("raftlog/core/topology.py")
+    unexpected = {file: lines for file, lines in found.items() if len(lines) > OTHER_SPLITS.get(file, 0)}
+    assert not unexpected, f"use Topology or GroupName for the name of a group: {unexpected}"

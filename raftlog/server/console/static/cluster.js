@@ -92,7 +92,7 @@ function showMachines(state) {
     ], actOnMachine);
     made.className = machine.healthy ? "" : "away";
     made.dataset.machine = machine.name;
-    made.querySelector("a").href = `#/${machine.name.split("~")[0]}`;
+    made.querySelector("a").href = `#/${state.names.includes(machine.name) ? machine.name : state.machine_of[machine.name]}`;
     for (const button of made.querySelectorAll("button")) {
       const { action } = button.dataset;
       button.hidden = !state.may_act || (action === "transfer" && !machine.healthy) || !candidates(action, machine.name).length;

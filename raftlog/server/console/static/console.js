@@ -35,12 +35,11 @@ function showSilence(error) {
   );
 }
 
-const withoutShard = (name) => name.split(".")[0];
-
 function showTabs(state, machine) {
-  const whole = withoutShard(machine);
-  const tabs = ["", ...new Set(state.names.map(withoutShard))].map((name) => ({ name, current: name === whole }));
-  const shards = state.names.filter((name) => name.startsWith(`${whole}.`));
+  const machineOf = (name) => (Object.hasOwn(state.machine_of, name) ? state.machine_of[name] : name);
+  const whole = machineOf(machine);
+  const tabs = ["", ...new Set(state.names.map(machineOf))].map((name) => ({ name, current: name === whole }));
+  const shards = state.names.filter((name) => name !== whole && machineOf(name) === whole);
   showOptions("#shard", [whole, ...shards]);
   if ($("#shard").value !== machine) $("#shard").value = machine;
   $("#shard-choice").hidden = shards.length === 0;
