@@ -8,6 +8,7 @@ from raftlog.core.group_list import MAX_GROUPS, GroupList
 from raftlog.core.ids import GroupId, NodeId
 from raftlog.core.placement import Placement, PlacementChange, PlacementPolicy
 from raftlog.core.split import running_split
+from raftlog.core.topology import GroupName
 from raftlog.machine.groups import MachineNotChanged
 from raftlog.node.placement.planner import (
     ClusterState,
@@ -114,6 +115,7 @@ def _not_placed(listed: GroupList, machine: str) -> MachineNotChanged:
     topology = listed.topology
     if topology.why_not_whole(machine) and not topology.storing(machine):
         return MachineNotChanged(topology.why_unknown(machine))
+    machine = GroupName.parse(machine).layout
     names = ", ".join(dict.fromkeys(topology[group].machine_name for group in listed.placements))
     return MachineNotChanged(
         f"the cluster has no placed state machine {machine!r}; those that were added with --replicas "
