@@ -7,14 +7,18 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from raftlog.admin import Forbidden, Operator, Refused, Unreachable, methods
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
+from raftlog.admin.members.view import MembersView
 from raftlog.admin.split_trials import ClusterUsage, ask_all_nodes
 from raftlog.admin.values import DividedParent, SplitStatus
 from raftlog.core.ids import GroupId
+from raftlog.core.placement import tolerated_failures
 from raftlog.core.split import KEEP_PARENTS
 from raftlog.util.event_loop import ungrouped
+from raftlog.util.units import format_size
 
 KEEP_PARENTS_SECONDS = KEEP_PARENTS / 1e6
 PATIENCE = 120.0
@@ -24,6 +28,15 @@ _POLL_SECONDS = 0.2
 _PROBE_SECONDS = 5.0
 _HANDOVER_SECONDS = 1.0
 """About how long the seal, the children's start and their elections take together."""
+_MAX_QUIET_GROWTH = 64 << 20
+"""The bytes by which a parent's children may exceed the parent without a warning."""
+
+
+class Tolerance(NamedTuple):
+    """How many nodes may fail without stopping any key, before and after a split."""
+
+    before: int
+    after: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +47,9 @@ class SplitPlan:
     split: SplitStatus
     parents: tuple[DividedParent, ...] = ()
     usage: ClusterUsage = field(default_factory=ClusterUsage)
+    tolerance: Tolerance | None = None
+    pinned: tuple[str, ...] = ()
+    """The pinned parents, whose children stay on the same nodes."""
 
     @property
     def problem(self) -> str:
@@ -46,7 +62,21 @@ class SplitPlan:
     def warnings(self) -> list[str]:
         """What would fail or change its meaning, according to the dry run. `usage.findings` has the trial's."""
         warnings = (warning for parent in self.parents for warning in parent.warnings)
-        return list(dict.fromkeys((*warnings, *self.usage.features)))
+        return list(dict.fromkeys((*warnings, *self.usage.features, *self._costs())))
+
+    def _costs(self) -> Iterator[str]:
+        if (tolerance := self.tolerance) and tolerance.after < tolerance.before:
+            yield (
+                f"the split lowers the tolerated node failures from {tolerance.before} to {tolerance.after}: "
+                f"--replicas {2 * tolerance.before + 1} keeps them, if that many nodes have room and are not drained"
+            )
+        grown = max(self.parents, key=lambda parent: sum(parent.sizes) - parent.size, default=None)
+        if grown is not None and sum(grown.sizes) - grown.size > _MAX_QUIET_GROWTH:
+            yield (
+                f"{grown.name} grows from {format_size(grown.size)} to {format_size(sum(grown.sizes))} on each of its "
+                "nodes, because every child gets all sessions, idempotency keys and copied attributes: check their "
+                "free memory, or choose fewer shards"
+            )
 
     @property
     def unchecked(self) -> list[str]:
@@ -87,7 +117,8 @@ async def split_machine(
     stop the split: to decide on them, call `plan_split` and then `run_split`.
 
     Args:
-        replicas: the number of nodes for each shard, if the state machine is not placed yet. The default is 3.
+        replicas: the number of nodes for each shard, if the state machine is not placed yet. By default, the
+            shards tolerate as many failures as the cluster: 5 replicas with five voters, and at least 3.
         keep_parents: the seconds for which subscribers can still read the events from before the split.
         timeout: the seconds for which each request is retried.
         patience: the seconds to wait while the split has a problem, or the cluster has no leader.
@@ -154,7 +185,8 @@ async def plan_split(
     on_progress: Callable[[int, int], None] = lambda done, total: None,
 ) -> SplitPlan:
     """Divide a copy of each parent's state, up to the first problem, and change nothing. See `split_machine`."""
-    if reason := (await members.wait_for_leader()).membership.versions.why_no_splits():
+    cluster = await members.wait_for_leader()
+    if reason := cluster.membership.versions.why_no_splits():
         raise ChangeNotDone(reason)
     request = methods.SplitMachine(
         name.strip().lower(), shards, replicas, round(keep_parents * 1e6), dry_run=False
@@ -170,7 +202,10 @@ async def plan_split(
         parents.append(await _divide(members, wanted, timeout))
         if parents[-1].problem:
             break
-    return SplitPlan(request, split, tuple(parents), usage)
+    pinned = tuple(
+        each.name for each in parents if cluster.placement and each.name in cluster.placement.pinned
+    )
+    return SplitPlan(request, split, tuple(parents), usage, await _tolerance(members, cluster, split), pinned)
 
 
 async def run_split(
@@ -220,6 +255,20 @@ async def cancel_split(members: Members, name: str, *, timeout: float = 30.0) ->
     await members.request_from_leader(
         lambda address: members.operator.call(address, methods.CANCEL_SPLIT, request), timeout, check=_CHECK
     )
+
+
+async def _tolerance(members: Members, cluster: MembersView, split: SplitStatus) -> Tolerance:
+    parents = range(split.first_parent, split.first_parent + split.parents)
+    views = await members.answering().groups()
+    if placed := [len(view.listed.nodes) for view in views if view.group in parents and view.listed.replicas]:
+        before = after = min(placed)  # children begin on their parent's nodes
+    else:
+        drained = sum(node.draining for node in cluster.placement.nodes) if cluster.placement else 0
+        before, after = (
+            len(cluster.membership.voters),
+            min(split.replicas, len(cluster.membership.members) - drained),
+        )
+    return Tolerance(tolerated_failures(before), tolerated_failures(after))
 
 
 async def _send(members: Members, request: methods.SplitMachine, timeout: float) -> SplitStatus:

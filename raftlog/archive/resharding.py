@@ -21,7 +21,7 @@ from raftlog.core.group_list import MAX_PLACED_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.core.placement import DEFAULT_REPLICAS
+from raftlog.core.placement import replicas_in_place_of, tolerated_failures
 from raftlog.core.split import Attempt, BuiltChildren, Split, replacing_split, running_split
 from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.applying.applier import Applier
@@ -49,6 +49,7 @@ async def multiply_shards(
     *,
     classes: Mapping[str, type[StateMachine]],
     first_name: str = "",
+    nodes: int = 0,
     on_warning: Callable[[str], None] = lambda text: None,
 ) -> BackupContents:
     """Write a copy of a backup in which some state machines have more shards, and return the copy's contents.
@@ -58,6 +59,8 @@ async def multiply_shards(
         shards: the new number of shards by state machine, each a multiple of the number in the backup.
         classes: the class of each state machine in `shards`.
         first_name: the name of the first state machine, if the backup has no name for it and it is not the default.
+        nodes: the voters of the new cluster; by default as many as in the backup. The shards of a state machine
+            that was not placed get the replicas that tolerate as many failures.
         on_warning: receives the warnings of each parent's dry run, and what that could not check.
 
     Raises:
@@ -69,8 +72,16 @@ async def multiply_shards(
     """
     first_name = contents.listed.first_name or first_name or default_name(machine_of(contents))
     listed = replace(contents.listed, first_name=first_name)
+    voters = nodes or _count_voters(file)
+    replicas = replicas_in_place_of(voters)
     for name in sorted(shards):
-        listed = _begin(listed, contents, name, shards[name], classes)
+        listed = _begin(listed, contents, name, shards[name], replicas, classes)
+        before, after = tolerated_failures(voters), tolerated_failures(replicas)
+        if after < before and listed.placement_of(listed.splits[-1].first_parent) is None:
+            on_warning(
+                f"sharding {name} lowers the tolerated node failures from {before} to {after}: to keep them, run "
+                f"`raftlog placement replicas {name} {2 * before + 1}` after the restore"
+            )
     with BackupWriter(target, contents.header) as writer, scratch_folder(target) as folder:
         # Group 0 comes first in the file, but its list needs the children's digests.
         children: dict[GroupId, tuple[SnapshotMeta, int]] = {}
@@ -114,6 +125,7 @@ def _begin(
     contents: BackupContents,
     name: str,
     shards: int,
+    replicas: int,
     classes: Mapping[str, type[StateMachine]],
 ) -> GroupList:
     """Add the split of a state machine to the list. Raises BackupRefused."""
@@ -158,7 +170,7 @@ def _begin(
         old_shards=old_shards,
         first_child=GroupId(listed.next_id),
         shards=shards,
-        replicas=DEFAULT_REPLICAS,
+        replicas=replicas if first is None or first.placement is None else first.placement.replicas,
         spec=spec_of_class(machine) if first is None else first.spec,
         shard_rules=tuple(sorted(shard_rules(machine).items())),
         example_routes=example_routes(machine),
@@ -232,6 +244,11 @@ def _divide(
     except Exception as error:
         reason = str(error) if isinstance(error, NotDivisible) else describe_error(error)
         raise BackupRefused(f"{name} cannot be divided: {reason}") from error
+
+
+def _count_voters(file: Path) -> int:
+    with file.open("rb") as source:
+        return len(next(BackupReader(source, str(file)).manifests()).meta.membership.membership.voters)
 
 
 def _read_state(file: Path, group: GroupId) -> tuple[Manifest, list[bytes]]:

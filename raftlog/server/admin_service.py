@@ -505,7 +505,8 @@ def _why_still_needed(node: Node, changes: Sequence[Change]) -> str:
         if isinstance(change, AddLearner) and change.member.replaces
     }
     staying = set(node.member_ids(META_GROUP)) - leaving
-    for group in node.machines.listed.groups:
+    listed = node.machines.listed
+    for group in listed.without(listed.empty_parents).groups:
         nodes = () if group.placement is None else group.placement.nodes
         if leaving.intersection(nodes) and 2 * len(staying.intersection(nodes)) <= len(nodes):
             return (

@@ -147,7 +147,8 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
 @click.option(
     "--replicas",
     type=click.IntRange(1, 99),
-    help="Store each shard on this many nodes, if the state machine is on all nodes so far.  [default: 3]",
+    help="Store each shard on this many nodes, if the state machine is on all nodes so far.  [default: 3; 5 or 7 "
+    "with that many voters]",
 )
 @click.option(
     "--keep-parents",
@@ -238,6 +239,8 @@ def split(
         **to_builtins(plan.split),
         "dry_run": to_builtins(plan.parents),
         "pause_seconds": plan.pause_seconds,
+        "tolerated_failures": None if plan.tolerance is None else plan.tolerance._asdict(),
+        "pinned": list(plan.pinned),
         "warnings": plan.warnings,
         "unchecked": plan.unchecked,
         "trial": _trial_as_json(plan.usage),
@@ -337,6 +340,13 @@ def _describe_plan(plan: SplitPlan) -> Iterator[object]:
         table.add_row(*(Text(printable(cell)) for cell in cells))
     yield table
     yield f"{status.name} will have {status.shards} shards; replicas of each: {status.replicas}"
+    if plan.tolerance is not None:
+        yield f"tolerated node failures: {plan.tolerance.before} now, {plan.tolerance.after} after the split"
+    if plan.pinned:
+        yield (
+            f"the children of {', '.join(plan.pinned)} stay pinned to the same nodes, until "
+            f"`raftlog placement unpin {status.name}`"
+        )
     yield f"the calls of one parent at a time wait for about {plan.pause_seconds:,.0f} s, and longer on busy nodes"
     if status.first_parent:  # group 0 is never removed
         yield f"events from before the split stay readable for {format_duration(plan.request.keep_parents / 1e6)}"

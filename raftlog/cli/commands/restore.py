@@ -35,6 +35,7 @@ from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.client.cluster_file import FILE as CLUSTER_FILE
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.group_list import GroupList
+from raftlog.core.placement import tolerated_failures
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.machine.state_machine import StateMachine
@@ -229,13 +230,15 @@ def _make_nodes(
 ) -> _Report:
     """Verify the backup `file`, and restore it to one node (`data_dir`) or to a local cluster (`directory`)."""
     source = file
+    # Without a share, one node does not know the size of the new cluster.
+    size = (nodes or 3) if data_dir is None else share.nodes if share else 0
     with bytes_bar() as bar, ExitStack() as stack:
         contents = check_backup(file, read_reporter(bar, "verifying", file))
         name = machine_of(contents)
         if shards and (target := data_dir or directory) is not None:
             _require_empty(target)  # before the division, which can take long
             file = stack.enter_context(_scratch_file(target))
-            contents = _multiply_shards(source, contents, file, shards, machine)
+            contents = _multiply_shards(source, contents, file, shards, machine, size)
 
         def make(places: Sequence[Path], shares: Sequence[Share]) -> list[DirectoryIdentity]:
             if dry_run:
@@ -309,12 +312,18 @@ def _make_nodes(
     return value, [
         summary,
         *stored.lines(),
+        *(_describe_replicas(listed, split, size) for split in shards),
         "this was a dry run: nothing was changed" if dry_run else next_step,
     ]
 
 
 def _multiply_shards(
-    file: Path, contents: BackupContents, target: Path, shards: Mapping[str, int], flags: Sequence[str]
+    file: Path,
+    contents: BackupContents,
+    target: Path,
+    shards: Mapping[str, int],
+    flags: Sequence[str],
+    nodes: int,
 ) -> BackupContents:
     """Write a copy of a backup with more shards, using the classes that the backup and `--machine` name."""
     listed, first = contents.listed, flags[0] if flags else DEFAULT_MACHINE
@@ -336,9 +345,19 @@ def _multiply_shards(
             target,
             shards,
             classes=classes,
+            nodes=nodes,
             first_name=MachineFlag.parse(first).name,
             on_warning=warn_once,
         )
+    )
+
+
+def _describe_replicas(listed: GroupList, name: str, nodes: int) -> str:
+    """Say how many failures the shards of a state machine tolerate on a number of nodes, which is 0 if unknown."""
+    replicas = listed.placements[listed.groups_of(name)[0].id].replicas
+    return (
+        f"replicas of each shard of {name}: {replicas}; tolerated node failures: "
+        f"{tolerated_failures(min(replicas, nodes or replicas))}. `raftlog placement replicas {name} N` changes that"
     )
 
 

@@ -399,7 +399,8 @@ class SplitDriver:
         if not (lost := self._lost_parents(listed, split)):
             progress.waited = 0
         is_early = self._node.clock.wall() < split.finished_at + split.keep_parents
-        if is_early and progress.waited < _LOST_TIMEOUTS * self._timeout:
+        lost = lost if progress.waited >= _LOST_TIMEOUTS * self._timeout else []
+        if is_early and not lost:
             return
         cluster = self._placer.cluster_state(listed)
         for parent, seal in zip(split.parents, split.seals, strict=True):
@@ -407,6 +408,9 @@ class SplitDriver:
             # A replica that never arrives has no entries to archive.
             arriving = placement.incoming if placement and parent not in cluster.led else ()
             indexes = [report.archived for node, report in reports.items() if node not in arriving]
+            # An archive gets no first snapshot without a leader, and the survivors' logs may end before the seal.
+            if parent in lost and not (is_early and any(indexes)):
+                continue
             if any(index is not None and index < seal.index - 1 for index in indexes):
                 return
             if not indexes and not (

@@ -1,15 +1,20 @@
 """A split keeps pins and tolerated failures, and changes of placement cover all its groups."""
 
 import asyncio
+from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
 
 from raftlog.admin.members.placement import drain
+from raftlog.admin.splits import plan_split
+from raftlog.admin.values import DividedParent
+from raftlog.machine.naming import spec_of_class
 from raftlog.node.splitting.builder import ChildBuilder
 from tests.integration.splitting.test_groups import USERS, Visits, seals_of, visit
 from tests.integration.splitting.test_restore import finish_split, split_half
-from tests.support.cluster import cluster_test
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.support.cluster import cluster_test, run_cluster
 from tests.support.placement import (
     add_placed,
     begin_split,
@@ -21,6 +26,7 @@ from tests.support.placement import (
     wait_until_balanced,
 )
 from tests.support.polling import until
+from tests.support.processes import raftlog
 
 pytestmark = pytest.mark.medium
 
@@ -44,6 +50,9 @@ async def test_changes_of_placement_cover_parents_and_present_and_future_childre
 
     await add_placed(world, "visits", Visits, shards=2)
     second = await move(world, "visits.1")
+    await wait_until_balanced(world)
+    plan = await plan_split(members_of(world), "visits", 4)
+    assert (plan.pinned, plan.tolerance) == (("visits.1",), (1, 1))
     await split_half(world)
     first = await move(world, "visits.0")
     assert pins() == {"visits.1": second} | dict.fromkeys(["visits.0", "visits~4.0", "visits~4.2"], first)
@@ -93,9 +102,32 @@ async def test_a_parent_with_more_replicas_than_remaining_nodes_is_drained(world
 @cluster_test(machine=Visits, nodes=5)
 async def test_five_nodes_tolerate_two_failures_after_a_split(world):
     await visit(world)
+    await asyncio.sleep(2)
+    plan, weaker = [await plan_split(members_of(world), "visits", 2, replicas=count) for count in (0, 3)]
+    assert (plan.tolerance, plan.warnings, weaker.tolerance) == ((2, 2), [], (2, 1))
+    assert "from 2 to 1: --replicas 5" in weaker.warnings[0]
+    large = DividedParent(name="visits", size=50 << 20, sizes=(40 << 20,) * 4)
+    assert "idempotency keys" in replace(plan, parents=(large,)).warnings[0]
+    assert (await begin_split(world, "visits", 300, dry_run=True)).replicas == 3, (
+        "five replicas would not fit"
+    )
     children = await split_machine(world, "visits", 2)
     await wait_until_balanced(world)
     for host in hosts_of(world, children[0])[:2]:
         await host.crash()
     await asyncio.sleep(5)
     assert await visit(world) == [2] * len(USERS)
+
+
+def test_a_restore_with_shards_keeps_the_tolerated_failures(tmp_path, monkeypatch):
+    async def scenario(world):
+        await asyncio.sleep(2)
+        await back_up_to(SimNodes(world), tmp_path / "b")
+
+    run_cluster(scenario, machine=Visits, nodes=5)
+    monkeypatch.syspath_prepend(tmp_path)  # commands change the path, and this restores it
+    words = "restore", tmp_path / "b", "--shards", "visits=2", "--machine", spec_of_class(Visits), "--dry-run"
+    for flags, replicas in [("--data-dir", 5), ("--share 1/3 --data-dir", 3), ("--nodes 9 --dir", 7)]:
+        result = raftlog(*words, *flags.split(), tmp_path / "new")
+        assert f"visits: {replicas}; tolerated node failures: {replicas // 2}" in result.out
+        assert ("from 4 to 3" in result.err) == (replicas == 7)
