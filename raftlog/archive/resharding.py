@@ -228,9 +228,12 @@ def _divide(
         children = split.children_of(parent.group)
         copy = Applier(parent.class_versions.make, group=parent.group, checks_code=False)
         copy.restore(pieces)
-        report = dry_run_division(copy, children, split.shards, ())
+        report = dry_run_division(copy, children, split.shards, None)
         if report.problem:
-            raise NotDivisible(report.problem)
+            raise NotDivisible(
+                f"{report.problem}. To check real calls instead, restore without --shards, "
+                "and use `raftlog machine split`"
+            )
         for warning in report.warnings:
             on_warning(warning)
         on_warning(

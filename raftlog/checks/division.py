@@ -35,7 +35,7 @@ from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.marks import ByKey, Copied
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.shard_key import NotShardable, shard_of_key
+from raftlog.machine.shard_key import NotShardable, has_shard_tag, shard_of_key
 from raftlog.machine.sharding import (
     MalformedCall,
     call_in,
@@ -98,7 +98,7 @@ def dry_run_division(
     copy: Applier,
     children: Mapping[int, GroupId],
     shards: int,
-    recent: Sequence[bytes],
+    recent: Sequence[bytes] | None,
     *,
     samples: Sequence[bytes] = (),
     clock: Callable[[], float] = thread_time,
@@ -108,6 +108,8 @@ def dry_run_division(
     This destroys `copy`. `recent` has the bodies of recent commands, oldest first, and `samples` has further
     commands and queries that are in use. Only some keys and calls are verified, so a report without a problem is no
     proof. `clock` returns seconds, and limits the work.
+
+    Pass None as `recent` if there is no log, as in a backup. Generated commands then stand in for the recent commands.
     """
     try:
         return _DryRun(copy, children, shards, clock).run(recent, samples=samples)
@@ -185,20 +187,23 @@ class _DryRun:
         self.risks: dict[tuple[str, str], Risk] = {}
         """The first risk of each subject and kind that repeated or generated calls have shown."""
         self._used: dict[Call, None] = {}
+        self._stand_ins: list[tuple[int, bytes]] = []
+        """Generated commands with their shards, which only serve to find misplaced entries."""
 
     def run(
-        self, recent: Sequence[bytes], queries: Sequence[bytes] = (), samples: Sequence[bytes] = ()
+        self, recent: Sequence[bytes] | None, queries: Sequence[bytes] = (), samples: Sequence[bytes] = ()
     ) -> DivisionReport:
         parent, seconds = self._parent, 0.0
         states: dict[GroupId, ChildState] = {}
         self._warn_of_features()
         parent.rewind_as_child(parent.group)  # drops the unhandled events, for which a real split waits
-        commands = self._route(recent)[-_MAX_REPEATED:]
+        commands = self._route(recent or ())[-_MAX_REPEATED:]
         self._route(samples)
         self._warn_of_timers()
         try:
             pieces = list(parent.write(parent.capture()))
             probes = list(islice(self._probe_parent(commands, queries), _MAX_PROBES))
+            self._stand_ins = list(self._generate_commands()) if recent is None else []
             parent.reset()
             division = Division(self._children, self._shards)
             for part in division.parts:
@@ -207,7 +212,7 @@ class _DryRun:
                 states |= {child.group: child for child in division.of_copy(copy, part)}
                 seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
-            unseen = () if problem else self._try_calls(pieces, states, [*recent, *samples])
+            unseen = () if problem else self._try_calls(pieces, states, [*(recent or ()), *samples])
         except NotDivisible:
             raise
         except USER_ERRORS as error:
@@ -237,6 +242,20 @@ class _DryRun:
                 elif (shard := shard_of(call, body, self._shards)) is not None and shard in self._children:
                     routed.append((shard, body))
         return routed
+
+    def _generate_commands(self) -> Iterator[tuple[int, bytes]]:
+        machine = self._parent.machine
+        assert isinstance(machine, Machine), "only a `Machine` is divisible"
+        containers = [getattr(machine, name, None) or () for name in attributes_marked(self._class, ByKey)]
+        # Real callers may keep related keys together by their tags, which generated arguments lack.
+        if not any(containers) or any(has_shard_tag(str(key)) for each in containers for key in each):
+            return
+        calls = [call for call in own_calls(self._class) if call.shard_rule and not call.is_query]
+        calls = [call for call in calls if call.ids[0] not in self._varying]
+        for call, body in islice(calls_for(machine, calls, ()), _GENERATED_PER_METHOD * len(calls)):
+            with suppress(NotShardable):
+                if (shard := shard_of(call, body, self._shards)) is not None:
+                    yield shard, body
 
     def _warn_of_features(self) -> None:
         parent = self._parent
@@ -309,7 +328,9 @@ class _DryRun:
                     probe.after[shard] = ask(child, probe.body)
                 else:
                     probe.copies += ask(child, probe.body) == probe.before
-            yield from self._find_misplaced(child, shard, [body for own, body in commands if own == shard])
+            yield from self._find_misplaced(
+                child, shard, [body for own, body in commands or self._stand_ins if own == shard]
+            )
         for probe in probes:
             yield from self._compare(probe)
         if has_hook(self._class):
@@ -355,16 +376,9 @@ class _DryRun:
         def add_risk(risk: Risk, body: bytes) -> None:
             self.risks.setdefault((risk.subject, risk.kind), risk._replace(text=risk.text + note))
 
-        shadow, deadline = (
-            ShadowShards(whole, children, self._shards, add_risk),
-            self._clock() + _NODE_SECONDS,
-        )
-        with suppress(CommandTimeout, StepLimitReached, ApplyStopped):
-            for call, body in calls:
-                run = partial(shadow.query, body) if call.is_query else partial(_apply, whole, body)
-                StepCounter().run(run, _MAX_STEPS)
-                if self._clock() > deadline:
-                    break
+        shadow, apply = ShadowShards(whole, children, self._shards, add_risk), partial(_apply, whole)
+        runs = (partial(shadow.query if call.is_query else apply, body) for call, body in calls)
+        self._run_until(self._clock() + _NODE_SECONDS, runs)
         return shadow.seen
 
     def _find_misplaced(self, child: Applier, shard: int, commands: Sequence[bytes]) -> Iterator[str]:
@@ -428,10 +442,14 @@ class _DryRun:
     def _repeat(self, applier: Applier, commands: Sequence[bytes]) -> None:
         applier.intercept_calls(lambda method, *arguments: method(*arguments))
         deadline = self._clock() + _NODE_SECONDS / len(self._children)
-        for body in commands:
-            _apply(applier, body)
-            if self._clock() > deadline:
-                break
+        self._run_until(deadline, (partial(_apply, applier, body) for body in commands))
+
+    def _run_until(self, deadline: float, calls: Iterable[Callable[[], None]]) -> None:
+        with suppress(CommandTimeout, StepLimitReached, ApplyStopped):
+            for run in calls:
+                StepCounter().run(run, _MAX_STEPS)
+                if self._clock() > deadline:
+                    break
 
 
 def _apply(applier: Applier, body: bytes) -> None:

@@ -37,6 +37,8 @@ async def test_a_trial_counts_each_mistake_once_and_leaves_no_trace(world):
         await client.call_many(Bank.deposit, [(user, 5) for user in USERS])
         assert await client.call_many(Bank.balance, [(user,) for user in USERS]) == [Ok(5)] * len(USERS)
         assert await findings(members) == {}
+        (gap,) = (await plan_split(members, "bank", 2)).unchecked
+        assert gap.startswith("real calls of Bank.ban, Bank.charge, Bank.forget, Bank.give,")
         assert cluster_problem(await settled_status(members.operator, members.known, 30)) is None
 
         await client.call_many(Bank.give, [(HERE, THERE, 1), (HERE, THERE, 1), (HERE, HERE, 1)])
@@ -58,9 +60,7 @@ async def test_a_trial_counts_each_mistake_once_and_leaves_no_trace(world):
         ("Bank.total", "no_key"): 1,
         ("Bank.is_owed", "all_entries"): 1,
     }
-    assert (await plan_split(members, "bank", 2)).unchecked == [
-        "real calls of Bank.ban, Bank.forget, because there were none recently"
-    ]
+    assert "balances is marked ByKey" in (await plan_split(members, "bank", 2)).problem
     assert "tries a split of bank" in await warnings_of(members)
 
     assert all(finding.clients for finding in (await end_trial(members, "bank")).findings)

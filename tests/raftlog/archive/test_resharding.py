@@ -79,3 +79,15 @@ def test_other_code_divides_a_state_that_it_keeps(tmp_path) -> None:
 def test_other_code_must_not_change_a_value(tmp_path) -> None:
     with pytest.raises(BackupRefused, match=r"Balances.cents\[...\] would keep only 1 of its 2 items"):
         asyncio.run(divide(tmp_path, Distinct))
+
+
+def test_a_restore_rejects_a_dict_that_has_other_keys_than_its_commands(tmp_path) -> None:
+    class ByReference(Balances):
+        name = "Balances"
+
+        @command(shard_by="user")
+        def refund(self, user: str, reference: str) -> None:
+            self.cents[reference] = []
+
+    with pytest.raises(BackupRefused, match="cents is marked ByKey, but a command of shard"):
+        asyncio.run(divide(tmp_path, ByReference))
