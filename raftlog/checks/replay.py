@@ -20,7 +20,14 @@ from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import share_handlers
-from raftlog.machine.protocols import BindsToSessions, KeepsTimes, LogClock, ReadsLogClock, RepairsTimers
+from raftlog.machine.protocols import (
+    BindsToSessions,
+    KeepsTimes,
+    KnowsItsShard,
+    LogClock,
+    ReadsLogClock,
+    RepairsTimers,
+)
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import encode_result
 from raftlog.machine.state_machine import Context, StateMachine
@@ -102,6 +109,10 @@ class MachineWrapper(StateMachine):
     def repair_dropped_timers(self, due_of: Callable[[str], Micros | None], context: Context) -> None:
         if isinstance(self.inner, RepairsTimers):
             self.inner.repair_dropped_timers(due_of, context)
+
+    def adopt_shard_numbers(self, shard: int, shards: int, is_child: bool, context: Context) -> None:
+        if isinstance(self.inner, KnowsItsShard):
+            self.inner.adopt_shard_numbers(shard, shards, is_child, context)
 
     def shift_times(self, gap: Micros) -> None:
         if isinstance(self.inner, KeepsTimes):

@@ -16,6 +16,7 @@ from raftlog.client.address_picker import AddressPicker, KnownNodes, ReplicaPick
 from raftlog.client.engine import Engine, EngineOptions
 from raftlog.client.engine.blocking_attempts import BlockingAttempts
 from raftlog.client.engine.pending_calls import PendingCall
+from raftlog.client.engine.session import SessionFamily
 from raftlog.client.lineage import Lineage
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import Split
@@ -151,6 +152,8 @@ class Router:
         self._routes: dict[tuple[str, str], Engine] = {}
         self._sharded: dict[tuple[str, str], Target] = {}
         """The routes to sharded state machines. Like `_routes`, keyed by name and class, and read by any thread."""
+        self._families: dict[GroupId, SessionFamily] = {}
+        """The sessions in the descendants of split groups, by their oldest ancestor."""
         self._recheck_at = 0.0
         self._blocking_shards: set[Engine] = set()
         self._lookup: asyncio.Future[None] | None = None
@@ -349,7 +352,13 @@ class Router:
         if group not in self._engines:
             options = replace(self.options, group=group, routing=Routing.BY_DIRECTORY)
             self._start(options, self._links.dialer_of(group), Random(self._random.getrandbits(64)))
+            if self._topology.ancestors(group):
+                self._join_family(self._engines[group][0])
         return self._engines[group][0]
+
+    def _join_family(self, engine: Engine) -> None:
+        oldest = [engine.group, *self._topology.ancestors(engine.group)][-1]
+        engine.join_family(self._families.setdefault(oldest, SessionFamily(asyncio.get_running_loop())))
 
     def started_engine(self, name: str, method: Call | None = None, body: bytes = b"") -> Engine | None:
         """Return the engine of the named state machine, by default the first, or None if it has not started.
@@ -427,6 +436,7 @@ class Router:
         for group, (engine, _) in list(self._engines.items()):
             if (seal := directory.topology.seal_of(group)) and engine.routing and not engine.is_split:
                 self._release_blocking_links(engine)
+                self._join_family(engine)
                 engine.on_split(self, seal.index)
         # Notify the engines whose state machine has been removed.
         for group, (engine, _) in self._engines.items():

@@ -112,6 +112,8 @@ LOGS_CODE = 10
 """The first level at which the log names the code that runs its commands, and holds digests of the state."""
 MIGRATES_ATOMICALLY = 10
 """The first level at which a migration that fails leaves nothing changed."""
+DECLARES_SHARDS = 10
+"""The first level at which a shard's log has the shard's numbers, from which `KeyValue` derives its versions."""
 LIMITS_CACHES = 10
 """The first level at which a command finds the cached properties and methods of the state empty."""
 CHECKS_UPDATES = 10

@@ -26,6 +26,7 @@ Encoding calls:
 Running a state machine:
 
 - `tables`: the list of built-in state machines, such as `sessions`, `timer_table`, `outbox` and `groups`.
+- `shard_identity`: the built-in table that passes a shard's numbers to its state machine.
 - `idempotency`: the session table's cache of results by idempotency key.
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.

@@ -170,6 +170,15 @@ class RepairsTimers(Protocol):
         ...
 
 
+@runtime_checkable
+class KnowsItsShard(Protocol):
+    """A base class whose ids must differ from those of other shards."""
+
+    def adopt_shard_numbers(self, shard: int, shards: int, is_child: bool, context: Any) -> None:
+        """Learn the shard's numbers, and whether a split has created it. Called before each leader's first command."""
+        ...
+
+
 class KeepsIds(Protocol):
     """A state machine that takes ids from counters, and whose later ids must not shift if a command is undone.
 

@@ -11,11 +11,12 @@ from typing import Any, Final, TypeAlias, cast
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.versions import HAS_HANDLERS, HAS_TIMERS, MANY_GROUPS
+from raftlog.core.versions import DECLARES_SHARDS, HAS_HANDLERS, HAS_TIMERS, MANY_GROUPS
 from raftlog.machine.groups import Groups
 from raftlog.machine.outbox import Outbox, is_chunk_of_outbox
 from raftlog.machine.seal import SEAL, describe_seal_change
 from raftlog.machine.sessions import SessionLimits, Sessions
+from raftlog.machine.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.state_machine import GROUPS, OUTBOX, SESSIONS, TIMERS
 from raftlog.machine.timer_table import Timers, describe_timer_command, is_chunk_of_timers
 from raftlog.machine.typed_machine import Machine, method_name_in
@@ -33,7 +34,7 @@ class Table:
     only_in_group_0: bool = False
 
     digest_name: str | None
-    """The table's part in a `StateDigest`. None if the table is in a snapshot's head, and so has no chunks."""
+    """The table's part in a `StateDigest`. None if the table has no state, or is in a snapshot's head."""
     is_own_chunk: Callable[[bytes], bool] = lambda chunk: False
     """Recognizes the table's chunks, which `restore` gets one at a time. The session table gets all unclaimed chunks.
 
@@ -102,6 +103,15 @@ _DECLARED: Final = (
         label="handler",
         is_internal=lambda method: True,
     ),
+    Table(
+        number=SHARD_IDENTITY,
+        make=lambda limits: ShardIdentity(),
+        level=DECLARES_SHARDS,
+        digest_name=None,
+        is_inherited=True,  # its command changes the user's state, so a seal must reject it
+        label="shard",
+        is_internal=lambda method: True,
+    ),
 )
 TABLES: Final[Mapping[int, Table]] = {table.number: table for table in _DECLARED}
 """The built-in tables by number, in the order of their chunks in a snapshot."""
@@ -126,6 +136,7 @@ class Tables:
         self.groups = cast("Groups", self[GROUPS])
         self.timers = cast("Timers", self[TIMERS])
         self.outbox = cast("Outbox", self[OUTBOX])
+        self.shard_identity = cast("ShardIdentity", self[SHARD_IDENTITY])
 
     def __getitem__(self, number: int) -> Machine:
         return self._by_number[number]

@@ -484,7 +484,7 @@ class Replica:
         self.proposals.check_leadership(now)
         self.deployer.run(now)
         self.transfer.note_transfer()
-        self.proposals.declare_handlers(now)
+        self.proposals.propose_declarations(now)
         self._blocked_handler.handle_overrun(now)
         if not self.apply_queue.stopped and not self.apply_queue.running and not self.is_standby:
             self._expiry.expire_sessions(self.applier, now)

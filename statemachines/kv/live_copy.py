@@ -32,6 +32,7 @@ from raftlog import (
 )
 from statemachines.kv import BulkDeleted, Changed, KeyValue, watch
 from statemachines.kv.follower import load_items
+from statemachines.kv.version_ranges import is_outside_range
 
 _CONFIRM_SECONDS = 1.0
 """The interval between the linearizable reads that bound a copy's staleness."""
@@ -189,9 +190,14 @@ class _Copy(Mapping[str, bytes]):
         try:
             async with asyncio.timeout(seconds):
                 self._confirm_now.set()
-                # A version does not name its shard, so a copy of several shards waits for all completed writes.
+                # Versions of different shards cannot be compared, so the copy then waits for all completed writes.
                 began = self._clock()
-                while self._fresh_at <= began if self._position.shards else self._version < version:
+                while (
+                    self._fresh_at <= began
+                    if self._position.shards
+                    or (has_shard_tag(self.prefix) and is_outside_range(version, self._version))
+                    else self._version < version
+                ):
                     if self._task is None or self._task.done():
                         raise RuntimeError("the copy or its client is closed")
                     await self._progress.wait()

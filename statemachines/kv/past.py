@@ -27,6 +27,7 @@ from statemachines.kv.values import (
     TooManyChanges,
     Versioned,
 )
+from statemachines.kv.version_ranges import VersionRange
 
 MAX_STEPS = 20_000
 """The number of keys or changes after which a page ends even if it is empty, so that other calls do not wait.
@@ -45,6 +46,7 @@ class PastReader:
     index: "SortedList[str]"
     version: int
     is_temporary: Callable[[str], bool]
+    own_range: VersionRange | None = None
 
     def resolve(self, at: int | datetime | None) -> int:
         """Return the version for a version, a time, or None for the present. Raises NotKept."""
@@ -54,7 +56,9 @@ class PastReader:
         if isinstance(at, int):
             if not bounds.oldest <= at <= self.version:
                 raise self._not_kept("old" if at < bounds.oldest else "future")
-            if any(low < at < high for low, high in bounds.gaps):
+            if any(low < at < high for low, high in bounds.gaps) or (
+                self.own_range and self.own_range.has_skipped(at)
+            ):
                 raise self._not_kept("lost")
             return at
         if (time := (at - _EPOCH) // timedelta(microseconds=1)) < bounds.oldest_time:
@@ -79,6 +83,8 @@ class PastReader:
 
     def key_history(self, key: str, before: int | None, limit: int) -> KeyHistory:
         before = self.version + 1 if before is None else before
+        if self.own_range and self.own_range.is_foreign_bound(before, self.version):
+            raise self._not_kept("future" if before > self.version else "lost")
         chain = self.history.chains.get(key, ())
         stop = bisect_left(chain, before, key=version_of)
         deletions = (bulk.find(key) for bulk in reversed(self.history.bulks) if bulk.version < before)

@@ -14,6 +14,7 @@ from statemachines.kv.values import (
     Put,
     Scan,
 )
+from statemachines.kv.version_ranges import merge_versions
 
 
 def tagged_prefix(call: Any) -> list[str]:
@@ -59,7 +60,7 @@ def merge_listings(call: Any, pages: Sequence[Listing]) -> Listing:
         tuple(entries[name] for name in names if name in entries),
         folders,
         after,
-        sum(page.version for page in pages),
+        merge_versions([page.version for page in pages]),
     )
 
 

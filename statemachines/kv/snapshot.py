@@ -8,6 +8,7 @@ import msgspec
 
 from statemachines.kv.history import HistoryRecord
 from statemachines.kv.values import Versioned
+from statemachines.kv.version_ranges import VersionRange
 
 
 class Quota(msgspec.Struct, frozen=True, array_like=True):
@@ -44,7 +45,7 @@ class ErasureRecord(msgspec.Struct, array_like=True, tag="erasure"):
     version: int
 
 
-Record: TypeAlias = ErasureRecord | LeaseRecord | BacklogRecord | QuotaRecord | HistoryRecord
+Record: TypeAlias = ErasureRecord | LeaseRecord | BacklogRecord | QuotaRecord | VersionRange | HistoryRecord
 CHUNK_BYTES = 1 << 18
 TIMES_IN_CHUNK = 4096
 _KEYS_IN_RECORD = 256

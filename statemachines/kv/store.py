@@ -61,6 +61,7 @@ from statemachines.kv.values import (
     Got,
     HistoryLimits,
     HistoryUsage,
+    IfVersion,
     Increment,
     Incremented,
     Int64,
@@ -98,6 +99,7 @@ from statemachines.kv.values import (
     Versioned,
     Written,
 )
+from statemachines.kv.version_ranges import FOREIGN_VERSION, VersionRange, merge_versions, offset_of
 
 
 class _Lease(msgspec.Struct):
@@ -181,6 +183,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__quota: Quota | None = None
         """None in a store of an earlier release, and in a new store until its first write."""
         self.__history: History | None = None
+        self.__range: VersionRange | None = None
+        """None unless the store is a shard."""
         self.__erased: dict[bytes, int] = {}
         """For the digest of each erased key, the version before which subscribers get no value of the key."""
         self.__reclaiming: str | None = None
@@ -306,6 +310,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             )
             owner = b"ada" if result.succeeded else result.results[0].value
         """
+        if self.__range is not None:
+            self.__reject_foreign_bounds(self.__range, conditions)
         succeeded = True
         for condition in conditions:
             if not holds(condition, self._items.get(condition.key)):
@@ -471,11 +477,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Return the number of keys that start with `prefix`."""
         return count_keys(self._keys, prefix)
 
-    @query(shard_by=tagged_prefix, merge=lambda call, versions: sum(versions))
+    @query(shard_by=tagged_prefix, merge=lambda call, versions: merge_versions(versions))
     def store_version(self, prefix: str = "") -> int:
         """Return the version of the whole store. `prefix` matters only to access control and sharding.
 
         Each shard counts its own versions. The result is the sum over the shards that may have keys with the prefix.
+        Reads of the past and rollbacks reject such a sum: pass a prefix with a `{tag}` to get a version for them.
         """
         return self._version
 
@@ -509,11 +516,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self.__history = None
         elif self.__history is None:
             self.__history = History(Bounds(limits, self._version, context.log_time))
+            self.__enter_range(context)
         else:
             self.__history.bounds.limits = limits
         self.__trim_history(context)
 
-    @query(errors=(NoHistory,), shard_by="key")
+    @query(errors=_PAST_ERRORS, shard_by="key")
     def key_history(self, key: str, *, before: int | None = None, limit: Limit = 1000) -> KeyHistory:
         """Return one page of a key's kept changes before the version `before`, newest first."""
         return self.__past().key_history(key, before, limit)
@@ -707,7 +715,21 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__adopt_default_quota(context)
         if self.__history is not None:
             self.__history.bounds.gaps += ((self._version, context.log_time),)
-        self._version = max(self._version, context.log_time)
+        if (own := self.__range) is not None and own.offset:
+            self.__skip_versions(own, max(self._version, context.log_time + own.offset))
+        else:
+            self._version = max(self._version, context.log_time)
+
+    def adopt_shard_numbers(self, shard: int, shards: int, is_child: bool, context: Context) -> None:
+        """Continue with versions that no other shard has. A store that began with shards waits for a history."""
+        # A subclass's own snapshots may omit the range, unless they hold a history. Replicas would then differ.
+        if self.__history is None and _has_own_snapshots(type(self)):
+            return
+        self.__range = msgspec.structs.replace(
+            self.__range or VersionRange(0), assigned=offset_of(shard, shards)
+        )
+        if is_child or self.__history is not None:
+            self.__enter_range(context)
 
     def keep_original_ids(self, undo: Undo, context: Context) -> None:
         """Skip the versions of an undone command, so that later writes keep theirs. This implements `KeepsIds`."""
@@ -772,7 +794,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         version = self._version
         stored = self._items if self.__backlog is None else self.__backlog.stored
         view = version, list(self._keys), stored.copy(), self._expiring.copy()
-        if self.__backlog is None and not (self.__leases or self.__quota or self.__history or self.__erased):
+        if self.__backlog is None and not (
+            self.__leases or self.__quota or self.__history or self.__erased or self.__range
+        ):
             return view
         leases = [(id, lease.ttl, lease.deadline, list(lease.keys)) for id, lease in self.__leases.items()]
         backlog = [] if self.__backlog is None else list(self.__backlog.backlog)
@@ -781,7 +805,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             *view,
             leases,
             backlog,
-            quota,
+            [*quota, *filter(None, [self.__range])],
             self.__erased.copy(),
             None if self.__history is None else self.__history.capture(),
         )
@@ -807,11 +831,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         while expiring and (expiries := dict(islice(times, TIMES_IN_CHUNK))):
             yield msgspec.msgpack.encode(expiries)
         if rest:
-            leases, backlog, quota, erased, history = rest
+            leases, backlog, settings, erased, history = rest
             erasures = map(ErasureRecord, erased, erased.values())
             past = () if history is None else snapshot_records(history)
             yield from encode_records(
-                chain(lease_and_backlog_records(items, expiring, leases, backlog), quota, erasures, past)
+                chain(lease_and_backlog_records(items, expiring, leases, backlog), settings, erasures, past)
             )
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
@@ -849,6 +873,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                     self._expiring[record.key] = record.expiry
             elif isinstance(record, QuotaRecord):
                 self.__quota, self.__bytes = record.quota, record.bytes
+            elif isinstance(record, VersionRange):
+                self.__range = record
             elif isinstance(record, ErasureRecord):
                 self.__erased[record.digest] = record.version
             elif isinstance(record, Bounds):
@@ -975,6 +1001,25 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             return version
         return max(version, context.undo.original_id(f"KeyValue.{purpose}", version))
 
+    def __enter_range(self, context: Context) -> None:
+        if (own := self.__range) is not None and own.assigned > own.offset:
+            self.__adopt_default_quota(context)
+            entered = msgspec.structs.replace(own, offset=own.assigned)
+            self.__skip_versions(entered, self._version - own.offset + own.assigned)
+
+    def __skip_versions(self, own: VersionRange, version: int) -> None:
+        self.__range = msgspec.structs.replace(own, gaps=(*own.gaps, (self._version, version)))
+        self._version = version
+
+    def __reject_foreign_bounds(self, own: VersionRange, conditions: Conditions) -> None:
+        for each in conditions:
+            if (
+                isinstance(each, IfVersion)
+                and each.op in ("<", ">")
+                and own.is_foreign_bound(each.version, self._version)
+            ):
+                raise Unsupported(f"{each.version} is no version of this shard. {FOREIGN_VERSION}")
+
     # Accounting
 
     def __used_bytes(self) -> int:
@@ -1016,7 +1061,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def __past(self) -> PastReader:
         if self.__history is None:
             raise NoHistory
-        return PastReader(self.__history, self._items, self._keys, self._version, self.__is_temporary)
+        return PastReader(
+            self.__history, self._items, self._keys, self._version, self.__is_temporary, self.__range
+        )
 
     def __is_temporary(self, key: str) -> bool:
         return key in self._expiring or key in self.__lease_of
@@ -1316,6 +1363,14 @@ def _require_level(context: Context, level: int = _LEVEL) -> None:
 
 _WRITING = "put", "put_with_ttl", "compare_and_set", "set_if_version", "_set", "_write"
 _DELETING = "delete", "compare_and_set", "set_if_version", "_set", "_remove"
+
+
+def _has_own_snapshots(cls: type[KeyValue]) -> bool:
+    """Return whether a subclass has snapshot methods that raftlog has not generated."""
+    subclasses = (vars(base) for base in cls.__mro__[: cls.__mro__.index(KeyValue)])
+    return any(
+        own.keys() & {"capture", "write", "restore"} and not own.get("_composed") for own in subclasses
+    )
 
 
 def _first_overridden(cls: type[KeyValue], names: Iterable[str]) -> str:

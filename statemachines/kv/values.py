@@ -8,6 +8,7 @@ import msgspec
 
 import raftlog
 from raftlog import MachineError
+from statemachines.kv.version_ranges import FOREIGN_VERSION, may_be_in_range
 
 MAX_KEY = 1024
 """The max size of a key in UTF-8 bytes. Values are bounded only by the cluster's max command size."""
@@ -122,7 +123,7 @@ _CAUSES = {
 
 
 class NotKept(MachineError):
-    """The version or time is too old, was erased or lost in a restore, or the version does not exist yet."""
+    """The version or time is too old, was erased or lost in a restore, does not exist yet, or is of other shards."""
 
     cause: NotKeptCause
     oldest: int
@@ -133,9 +134,11 @@ class NotKept(MachineError):
 
     def __str__(self) -> str:
         time = datetime.fromtimestamp(-(-self.oldest_time // 1_000_000), UTC)
+        may_be_foreign = self.cause != "erased" and may_be_in_range(self.newest)
         return (
             f"{_CAUSES.get(self.cause, self.cause)}: the oldest version is {self.oldest}, from "
             f"{time:%Y-%m-%d %H:%M:%S} UTC, and the newest is {self.newest}"
+            + (f". {FOREIGN_VERSION}, or a time" if may_be_foreign else "")
         )
 
 

@@ -29,7 +29,7 @@ from raftlog.client.engine.pending_calls import (
 )
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.retries import RetryQueue, retryable_refusal
-from raftlog.client.engine.session import SessionKeeper
+from raftlog.client.engine.session import INQUIRY, SessionFamily, SessionKeeper
 from raftlog.client.options import EngineOptions
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
@@ -127,6 +127,7 @@ class Engine:
             ttl=options.session_ttl,
             ordered=self.ordered,
             on_rejected=self._on_session_rejected,
+            on_lost=self._fail_waiting_commands,
         )
         self._frames = FrameBuilder(
             options, self._queues, self._in_flight, self._sessions, self._resolve, self._hold_if_late
@@ -441,6 +442,9 @@ class Engine:
                 else ""
             )
             return pending_calls.no_response(self._connection.address, self._delay_reason) + last_rejection
+        family = self._sessions.family
+        if family is not None and family.is_waiting(self._sessions) and self._queues.in_session(call):
+            return "another shard has not confirmed that this client's session is still open"
         for candidate in (call, self._sessions.opening):
             if candidate is not None and candidate.last_refusal is not None:
                 return self._explain(candidate.last_refusal)
@@ -552,6 +556,9 @@ class Engine:
     def _handle_failure(self, call: PendingCall, result: Result) -> None:
         """Retry or resolve a call whose result is neither a success nor an error that the state machine declared."""
         kind, connection = result.kind, self._connection
+        if call.client_id == self._sessions.abandoned > 0 and kind in (Kind.FAILED, Kind.SESSION_EXPIRED):
+            self._resolve(call, pending_calls.session_lost(call))
+            return
         if kind is Kind.SESSION_EXPIRED or kind is Kind.ANSWER_GONE:
             self._handle_lost_session(call, result)
             return
@@ -576,6 +583,9 @@ class Engine:
         If no earlier attempt may have been applied, the command is retried in a new session. The exception is a
         non-empty `result.body`, which means that state bound to the session, such as a lock, was lost.
         """
+        if call.sequence == INQUIRY:
+            self._resolve(call, result)
+            return
         if call.client_id >= FIRST_KEY_ID:
             # A group below feature level 7 takes the key for the id of an unknown session.
             has_no_keys = result.kind is Kind.SESSION_EXPIRED and not call.uncertain
@@ -586,16 +596,21 @@ class Engine:
             and self._sessions.mark_expired(call.client_id)
             and result.body
         ):
-            # Waiting commands may rely on the lost state, so they must not run in a new session.
-            for waiting in [*self._queues.commands, *self._retry_queue]:
-                if waiting.state is not CallState.DONE and self._queues.in_session(waiting):
-                    self._resolve(waiting, pending_calls.session_lost(waiting))
+            self._fail_waiting_commands()
+            if self._sessions.family is not None:
+                self._sessions.family.end()
         if call.uncertain or not call.client_id or result.body:
             self._resolve(call, pending_calls.session_lost(call) if result.body else result)
             return
         self._sessions.release_sequences([call])
         call.last_refusal = Refusal("its session had expired before it arrived")
         self._retry_later(call, 0.0)
+
+    def _fail_waiting_commands(self) -> None:
+        """Fail the commands that may rely on what a lost session had bound, and so must not run in a new session."""
+        for waiting in [*self._queues.commands, *self._retry_queue]:
+            if waiting.state in (_QUEUED, CallState.DELAYED) and self._queues.in_session(waiting):
+                self._resolve(waiting, pending_calls.session_lost(waiting))
 
     # Other groups.
 
@@ -640,7 +655,7 @@ class Engine:
 
         The calls are rerouted, since another state machine may now have the same name or class.
         """
-        self._sessions.renewal.stop()
+        self._sessions.retire()
         self._reroute_calls()
 
     def _update_directory(self, directory: bytes) -> None:
@@ -675,11 +690,16 @@ class Engine:
     def is_split(self) -> bool:
         return self._successors is not None
 
+    def join_family(self, family: SessionFamily) -> None:
+        """Let this engine's session end together with those in the other descendants of a split group."""
+        self._sessions.join(family)
+
     def on_split(self, successors: Successors, seal: Index) -> None:
         """Pass the session and the calls to the groups that continue this group's log after the index `seal`."""
         self._successors = successors
         children = successors.successors(self.group) if self._sessions.has_opened else []
         self._sessions.fork_into([child._sessions for child in children])
+        self._sessions.retire()
         for child in children:
             child._applied.raise_to(min(self.applied, seal))
             child._reflected.raise_to(min(self.reflected, seal))
@@ -906,6 +926,7 @@ class FrameBuilder:
         `reflected` is the highest index that the client has seen, and becomes the bound of `OWN_WRITES` queries.
         """
         queues, in_flight, sessions, limits = self._queues, self._in_flight, self._sessions, self._limits
+        may_send = sessions.family is None or sessions.may_send()
         # Open the session lazily, so that a client that only reads never writes to the log.
         if sessions.current is None and sessions.opening is None and queues.has_unsent_command():
             sessions.open()
@@ -929,7 +950,7 @@ class FrameBuilder:
             )
             for call in commands
         ]
-        if not self.held:
+        if may_send and not self.held:
             self._pick_commands(commands, rows, room - len(commands) - len(queries), size)
         first_call = in_flight.next_number
         cancelled = in_flight.pop_cancelled() if in_flight.cancelled else ()
@@ -957,6 +978,8 @@ class FrameBuilder:
         commands = queries = b""
         if call.level is COMMAND:
             if (session := self._sessions.current) is None or not self._queues.in_session(call):
+                return None
+            if self._sessions.family is not None and not self._sessions.has_leases():
                 return None
             answered_below = session.answered_below
             if session.next_number - answered_below >= self._limits.spread:

@@ -28,6 +28,7 @@ from raftlog.machine.protocols import (
     ExplainsCommands,
     FollowsFeatureLevel,
     HasCheckpoints,
+    KnowsItsShard,
     LogClock,
     ReadsLogClock,
     RepairsTimers,
@@ -157,6 +158,9 @@ class CommandRunner:
         self.shared = machine if isinstance(machine, SharesFiles) else None
         self.checkpoints = machine if isinstance(machine, HasCheckpoints) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None
+        self.tables.shard_identity.on_declared = (
+            machine.adopt_shard_numbers if isinstance(machine, KnowsItsShard) else None
+        )
         if isinstance(machine, ReadsLogClock):
             machine.attach_log_clock(self.log_clock)
         self.leader_view.on_change, self.leader_view.expects_commands = None, lambda: False

@@ -4,6 +4,7 @@
 - `leader_feed`, `command_gate`: let a state machine see the queued commands, and hold new commands back.
 - `dry_runs`: lets a state machine try a command before the command enters the log.
 - `command_versions`: rejects commands that some members could not apply.
+- `shard_declaration`: writes a shard's numbers to its log.
 - `handler_gate`: declares the handlers of events, and pushes back when their backlog is full.
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.
 - `read_queue`: reads that wait for a read index.

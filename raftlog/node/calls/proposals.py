@@ -33,6 +33,7 @@ from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
 from raftlog.node.calls.handler_gate import HandlerGate
 from raftlog.node.calls.leader_feed import LeaderFeed
+from raftlog.node.calls.shard_declaration import ShardDeclaration
 from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import ELECTION_HEARTBEATS, TransferTracker
@@ -112,6 +113,7 @@ class ProposalQueue:
         self.handlers = HandlerGate(
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
         )
+        self._shard = ShardDeclaration(raft, self._applier, lambda: context.wal.listed)
         self._arrivals = ForwardDeduplicator()
         self._has_unchecked = False
         """Whether commands were queued while the node's class was not in force, and so were not validated."""
@@ -338,10 +340,18 @@ class ProposalQueue:
             len(in_flight) >= 3 and in_flight.commands >= BATCHING_THRESHOLD and now < self._batching_deadline
         )
 
-    def declare_handlers(self, now: Micros) -> Busy | NoSpace | NotLeader | None:
-        """Propose the declaration of the handlers if it is due. Return why other commands may not follow, or None."""
-        gate = self.handlers
-        if not (gate.declarations or self._applier.outbox.queues) or (due := gate.due_declaration()) is None:
+    def propose_declarations(self, now: Micros) -> Busy | NoSpace | NotLeader | None:
+        """Propose the due declarations of shard and handlers. Return why other commands may not follow, or None."""
+        if self._shard.may_be_due and (refused := self._declare(self._shard, now)):
+            return refused
+        if self.handlers.declarations or self._applier.outbox.queues:
+            return self._declare(self.handlers, now)
+        return None
+
+    def _declare(
+        self, gate: HandlerGate | ShardDeclaration, now: Micros
+    ) -> Busy | NoSpace | NotLeader | None:
+        if (due := gate.due_declaration()) is None:
             return None
         if self._deployer.holds_commands:
             return Busy(self._settings.heartbeat)
@@ -361,7 +371,7 @@ class ProposalQueue:
             reject_all(batches, self._errors.busy("a failpoint is armed"))
             return
         commands = self._command_versions.in_group_version(commands)
-        match self.declare_handlers(now) or self._raft.propose(encode_commands(commands), now):
+        match self.propose_declarations(now) or self._raft.propose(encode_commands(commands), now):
             case Proposed(id=id):
                 if self._failpoints.armed:
                     self._failpoints.hit_now("replica.after_propose")
