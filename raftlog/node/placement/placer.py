@@ -48,7 +48,6 @@ from raftlog.node.placement.progress import ProgressMonitor
 from raftlog.node.placement.status import HELD, PlacementStatus, placement_status
 from raftlog.node.placement.steering import TargetBehind, apply_change, check_capacity
 from raftlog.node.replica import Replica
-from raftlog.node.splitting import steps
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.peer.port import Transport
 
@@ -564,7 +563,10 @@ class Placer:
         if split is not None and split.replicas != change.replicas and not change.dry_run:
             # The future children of a parent on all nodes get their number of replicas from the split's record.
             placed = replace(cluster.listed, changes=changes, cluster=self._node.cluster_id)
-            await self.revise(placed, steps.update(placed, split, replicas=change.replicas))
+            splits = (
+                replace(each, replicas=change.replicas) if each is split else each for each in listed.splits
+            )
+            await self.revise(placed, replace(placed, splits=tuple(splits)))
         plan, schedule, _ = await self._decide_now(cluster)
         status = placement_status(cluster, plan, self._silence, self._held, schedule.waits)
         if self._status is not None and not change.dry_run:
