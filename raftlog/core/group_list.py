@@ -7,9 +7,9 @@ The encoded list is hashed, so a list without placement must have the same bytes
 omitted at their defaults. The earlier fields get their defaults from factories, which msgspec never omits.
 """
 
-import weakref
 from bisect import bisect_left
 from collections.abc import Collection, Iterable, Mapping
+from functools import cached_property
 from operator import attrgetter
 
 import msgspec
@@ -27,8 +27,6 @@ MAX_SHARDS = 1024
 MAX_PLACED_GROUPS = 4096
 
 _DEFAULT_POLICY = PlacementPolicy()
-_topologies: dict[int, Topology] = {}
-"""By the `id` of each live list. A list is replicated state, which other threads save, so it holds no cache itself."""
 
 
 class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -77,7 +75,7 @@ class ListedGroup(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         return GroupName.parse(self.name).layout
 
 
-class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, weakref=True):
+class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """The groups of a cluster other than group 0.
 
     Invariants: `groups` is sorted by id; ids are below `next_id` and never reused; names are unique, and so are
@@ -102,13 +100,10 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, w
     unused_ids: tuple[tuple[int, int], ...] = ()
     """The half-open ranges of ids that cancelled splits had reserved. Archives must not take them for lost groups."""
 
-    @property
+    @cached_property
     def topology(self) -> Topology:
         """The roles of all groups. Group 0 has no class there, and no name until the list has changed."""
-        if (topology := _topologies.get(id(self))) is None:
-            topology = _topologies[id(self)] = self.topology_with("", "")
-            weakref.finalize(self, _topologies.pop, id(self), None)
-        return topology
+        return self.topology_with("", "")
 
     def topology_with(self, first_name: str, first_class: str) -> Topology:
         """Return the topology with the class of group 0, and with its name unless the list has a name."""

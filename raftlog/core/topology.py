@@ -12,7 +12,6 @@ from enum import Enum
 from typing import NamedTuple, Protocol
 
 import msgspec
-from msgspec.structs import replace
 
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId
 from raftlog.core.split import Split
@@ -170,7 +169,7 @@ class Topology:
 
         def describe(entry: StatusEntry) -> Group:
             group = Group.of(entry.group, entry.name, entry.shard, entry.shards, entry.machine)
-            return replace(group, role=GroupRole.PARENT) if entry.retired else group
+            return msgspec.structs.replace(group, role=GroupRole.PARENT) if entry.retired else group
 
         return cls(map(describe, entries))
 
@@ -210,7 +209,7 @@ class Topology:
                         groups[sibling.id] = sibling
                 elif group.is_numbered and not (group.shard and is_unsharded.get(group.layout)):
                     # Without a snapshot, only the latest state machine of that name shows what the number means.
-                    groups[id] = replace(group, role=GroupRole.SHARD)
+                    groups[id] = msgspec.structs.replace(group, role=GroupRole.SHARD)
             if not groups[id].shard:
                 is_unsharded[groups[id].layout] = not groups[id].is_numbered
         return cls(groups.values(), started)
@@ -350,15 +349,15 @@ class Topology:
             if group.role is GroupRole.WHOLE:
                 unsharded[group.name] = group
             elif group.is_attached and (home := unsharded.get(group.machine_name)) is not None:
-                self._by_id[home.id] = replace(home, role=GroupRole.HOME)
-                self._by_id[group.id] = replace(group, root=home.id)
+                self._by_id[home.id] = msgspec.structs.replace(home, role=GroupRole.HOME)
+                self._by_id[group.id] = msgspec.structs.replace(group, root=home.id)
 
     def _add_split(self, split: Split) -> None:
         groups = self._by_id
         root = groups[split.first_parent].root if split.first_parent in groups else split.first_parent
         for id in split.parents:
             parent, seal = groups.get(id) or _parent_in(split, id, is_public=False), split.seal_of(id)
-            groups[id] = parent = replace(
+            groups[id] = parent = msgspec.structs.replace(
                 parent,
                 role=parent.role if seal is None else GroupRole.PARENT,
                 root=root,
@@ -370,7 +369,9 @@ class Topology:
                 self._children[id] = children
             for child in (groups.get(each) or _child_in(split, each, is_public=False) for each in children):
                 role = GroupRole.FUTURE_CHILD if seal is None else child.role
-                groups[child.id] = replace(child, role=role, root=root, parent=id, is_split=parent.is_split)
+                groups[child.id] = msgspec.structs.replace(
+                    child, role=role, root=root, parent=id, is_split=parent.is_split
+                )
 
 
 def owner_of_key(groups: Iterable[Group], shard_among: Callable[[int], int | None]) -> Group | None:
