@@ -236,7 +236,7 @@ async def test_retention_and_leaving_out_apply_to_all_shards(world, tmp_path):
         assert (past.call(KeyValue.count), damage_in(tmp_path)) == (len(KEYS), [])
     mark = await run_once(world, tmp_path, leave_out=frozenset({"carts"}))
     assert [group for group in sorted(mark.groups) if mark.groups[group].left_out] == groups
-    with pytest.raises(ArchiveError, match=r"to leave out; it has: tally, carts$"):
+    with pytest.raises(ArchiveError, match=r"carts.0 is a part of a state machine: name carts as a whole$"):
         await run_once(world, tmp_path, leave_out=frozenset({"carts.0"}))
 
 
