@@ -56,6 +56,7 @@ from raftlog.node.applying.quarantine import Quarantine
 from raftlog.node.applying.queries import Answer, Ask, WaitingQuery, deliver_answer
 from raftlog.node.applying.quota import QuotaWatch
 from raftlog.node.calls.blocked_machine import BlockedMachineHandler
+from raftlog.node.calls.call_samples import CallSamples
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
@@ -70,14 +71,13 @@ from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
 from raftlog.node.metrics import GroupCounts
 from raftlog.node.replica_health import ReplicaHealth
+from raftlog.node.results.misplaced_keys import MisplacedKeys
 from raftlog.node.results.replay_check import ReplayCheck
 from raftlog.node.results.state_recorder import StateRecorder
 from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.snapshots.transfer import SnapshotFetcher
-from raftlog.node.splitting.call_samples import CallSamples
-from raftlog.node.splitting.misplaced_keys import MisplacedKeys
 from raftlog.node.state_comparison import StateDigests
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent

@@ -10,4 +10,5 @@
 - `read_queue`: reads that wait for a read index.
 - `error_replies`: builds the replies to rejected requests.
 - `blocked_machine`: what happens while a slow call blocks the state machine.
+- `call_samples`: remembers how clients use the replica, for the dry run and the trial of a split.
 """

@@ -6,6 +6,4 @@
 - `handler_drain`: bounds the time for which commands wait for handlers before a seal.
 - `builder`: writes the first snapshots of a sealed parent's children.
 - `state_copier`: forks or serializes a parent's state, for the builder and for dry runs.
-- `call_samples`: remembers a replica's calls, for dry runs and trials.
-- `misplaced_keys`: reports entries that a shard stores but does not own.
 """

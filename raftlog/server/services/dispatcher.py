@@ -30,7 +30,7 @@ from raftlog.machine.sharding import MalformedCall, call_in, merge_results
 from raftlog.machine.split_routing import group_with_result, is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
-from raftlog.node.splitting.call_samples import CallSamples
+from raftlog.node.calls.call_samples import CallSamples
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code

@@ -157,7 +157,7 @@ class ReplicaTrial:
             copy.restore(state)
             return copy
 
-        division, children = Division(self._children, shards), {}
+        division, children = Division(self._children, shards), dict[GroupId, Applier]()
         for part in division.parts:
             copy = restore(applier.group, pieces)
             copy.rewind_as_child(applier.group)  # drops the unhandled events, for which a real split waits
