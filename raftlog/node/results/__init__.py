@@ -3,10 +3,10 @@
 - `replay_check`: records results, and halts a replica whose replay differs. Start here.
 - `expected_results`: compares a replay with the records, and describes the first difference.
 - `state_recorder`: records digests of the state, for differences that no result reveals.
+- `misplaced_keys`: reports entries that a shard stores but does not own.
 """
 
 REPLAY_DIFFERS_TEXT = "replay differs from what was acknowledged"
 """The start of a halted replica's problem in a node's status."""
 OLD_FAULT_TEXT = "the earlier release left no record of whether it always did"
-- `misplaced_keys`: reports entries that a shard stores but does not own.
 """A part of the warning about a command that faults in the replay of an earlier release's log."""
