@@ -226,6 +226,10 @@ class Sessions(Machine):
         """Whether the state machine may have bound something to an open session."""
         return any(session.bound for session in self._sessions.values())
 
+    def is_unbound(self, session: int) -> bool:
+        """Return whether a session is open, and has never had anything bound to it. Safe while a command runs."""
+        return (record := self._sessions.get(session)) is not None and not record.bound
+
     def pop_ended(self) -> Sequence[int]:
         """Return the ids of the sessions that have ended since the last call, in order."""
         ended, self._ended = self._ended, []

@@ -106,7 +106,9 @@ def routing_risk(machine: type[StateMachine], call: Call, body: bytes, shards: i
         return Risk(call.where, "no_key", "has no shard key: use call_all_shards, or name a shard")
     if is_ready_made(machine, call) and call.ids[0] in varying_names(machine):
         return Risk(
-            call.where, "varies", "returns a result that depends on the shards: see `raftlog docs sharding`"
+            call.where,
+            "varies",
+            "returns a version that is valid only for a prefix with a {tag}: see `raftlog docs splitting`",
         )
     return None
 

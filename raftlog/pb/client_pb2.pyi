@@ -72,6 +72,7 @@ class ClientFrame(_message.Message):
     CANCELLED_FIELD_NUMBER: _builtins.int
     CLIENT_FIELD_NUMBER: _builtins.int
     MAY_RETURN_FIELD_NUMBER: _builtins.int
+    SESSION_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     """Always 1. A client that supports several versions starts with its oldest, and switches to a newer version only if
     a node names that version.
@@ -94,6 +95,8 @@ class ClientFrame(_message.Message):
     """A random number that all streams of one client share, or 0. The client counts as connected while any of them is open."""
     may_return: _builtins.bool
     """The client closes its streams only to try a leader that it could not reach before, and still counts as connected."""
+    session: _builtins.int
+    """asks a shard to report whether anything is bound to this session; 0: no question"""
     @_builtins.property
     def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The call numbers of queries for which nobody waits any more. The node may end them early, and still answers them."""
@@ -111,10 +114,11 @@ class ClientFrame(_message.Message):
         cancelled: _abc.Iterable[_builtins.int] | None = ...,
         client: _builtins.int = ...,
         may_return: _builtins.bool = ...,
+        session: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing", "session", b"session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -134,6 +138,7 @@ class NodeFrame(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     HELD_UP_BY_FIELD_NUMBER: _builtins.int
     MACHINES_FIELD_NUMBER: _builtins.int
+    UNBOUND_SESSION_FIELD_NUMBER: _builtins.int
     replies: _builtins.bytes
     """MessagePack: array of [first_call, [[kind, body], ...]], each holding the results of consecutive calls."""
     applied: _builtins.int
@@ -155,6 +160,8 @@ class NodeFrame(_message.Message):
     """why outstanding calls are delayed, if they have been waiting for long"""
     machines: _builtins.bytes
     """MessagePack: the directory of state machines, sent with the results of misrouted calls"""
+    unbound_session: _builtins.int
+    """the session that the client has asked about, if nothing is bound to it at `applied`"""
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Client addresses of all members, in the first frame of a stream and after each change."""
@@ -172,10 +179,11 @@ class NodeFrame(_message.Message):
         members: _abc.Iterable[_builtins.str] | None = ...,
         held_up_by: _builtins.str = ...,
         machines: _builtins.bytes = ...,
+        unbound_session: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "begun", b"begun", "cluster_id", b"cluster_id", "group", b"group", "held_up_by", b"held_up_by", "leader", b"leader", "machines", b"machines", "members", b"members", "reflected", b"reflected", "replies", b"replies"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "begun", b"begun", "cluster_id", b"cluster_id", "group", b"group", "held_up_by", b"held_up_by", "leader", b"leader", "machines", b"machines", "members", b"members", "reflected", b"reflected", "replies", b"replies", "unbound_session", b"unbound_session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

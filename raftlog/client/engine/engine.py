@@ -128,6 +128,7 @@ class Engine:
             ordered=self.ordered,
             on_rejected=self._on_session_rejected,
             on_lost=self._fail_waiting_commands,
+            reflected=lambda: self.reflected,
         )
         self._frames = FrameBuilder(
             options, self._queues, self._in_flight, self._sessions, self._resolve, self._hold_if_late
@@ -514,6 +515,8 @@ class Engine:
         """Advance `applied` and `reflected`. Thread-safe."""
         self._applied.raise_to(response.applied)
         self._reflected.raise_to(max(response.applied, response.reflected))
+        if response.unbound_session:
+            self._sessions.on_unbound(response.unbound_session, response.applied)
 
     def follow_hints(self, response: NodeFrame) -> None:
         """Adopt the members that a response lists, and move to the leader that the response names."""
@@ -968,6 +971,7 @@ class FrameBuilder:
                 queries=encode_rows([_query(call, reflected) for call in queries]),
                 cancelled=cancelled,
                 client=self.client,
+                session=self._sessions.family_session,
             )
         )
 
@@ -1000,6 +1004,7 @@ class FrameBuilder:
                 commands=commands,
                 queries=queries,
                 client=self.client,
+                session=self._sessions.family_session,
             )
         )
 

@@ -15,6 +15,7 @@ import msgspec
 
 from raftlog.client.engine.pending_calls import COMMAND, PendingCall
 from raftlog.client.engine.queues import CallQueues
+from raftlog.core.ids import Index
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.seal import SEALED
@@ -53,14 +54,16 @@ class SessionKeeper:
         ordered: bool,
         on_rejected: Callable[[Result], None],
         on_lost: Callable[[], None],
+        reflected: Callable[[], Index],
     ) -> None:
         """Create the keeper.
 
         `ttl` is in seconds, and `on_rejected` is called with the result if opening a session fails. `on_lost`
-        must fail the waiting commands.
+        must fail the waiting commands. `reflected` returns an index beyond which no result so far reflects an entry.
         """
         self._time = loop.time
         self._on_lost = on_lost
+        self._reflected = reflected
         self._queues = queues
         self.wake = wake
         self._ttl = ttl
@@ -91,6 +94,21 @@ class SessionKeeper:
         self.renewal.stop()
         if self.family is not None:
             self.family.on_change()
+
+    @property
+    def family_session(self) -> int:
+        """The id of the current session if it belongs to a family, or else 0."""
+        return 0 if self.family is None or (session := self.current) is None else session.id
+
+    def on_unbound(self, id: int, applied: Index) -> None:
+        """Record that nothing was bound to a session at an index. A race between threads can only lose knowledge."""
+        if (session := self.current) is not None and session.id == id:
+            session.unbound_at = max(session.unbound_at, applied)
+
+    @property
+    def may_own_data(self) -> bool:
+        """Whether a result may have told the caller that something is bound to the current session."""
+        return self.current is not None and self.current.unbound_at < self._reflected()
 
     def may_send(self) -> bool:
         """Return whether the family lets the queued commands be sent now."""
@@ -245,7 +263,7 @@ class SessionFamily:
 
     Invariants:
 
-    - A command is sent in a session only while the sessions in all other shards have a lease.
+    - A command is sent in a session only while the sessions in all other shards have a lease, or own nothing.
     - If a session has ended with something bound to it, the next command fails, and all the sessions end.
     """
 
@@ -268,6 +286,7 @@ class SessionFamily:
             member: session
             for member, session in sessions.items()
             if session.leased_until <= now
+            and (member.may_own_data or session.is_lost)
             and member is not sender  # the sender's own shard checks its session
         }
         if not doubtful:
@@ -342,6 +361,7 @@ class ClientSession:
         "misses",
         "next_number",
         "overdue_at",
+        "unbound_at",
     )
 
     def __init__(self, client_id: int) -> None:
@@ -356,9 +376,11 @@ class ClientSession:
         self.forked_at = 0
         """The first number of the forks. A command that a racing thread numbers later cannot precede the seal."""
         self.leased_until = -inf
-        """The time until which the session cannot expire. This field and the next three serve `SessionFamily`."""
+        """The time until which the session cannot expire. This field and the next four serve `SessionFamily`."""
         self.overdue_at = inf
         """The time from which the group has been silent for about a whole TTL."""
+        self.unbound_at: Index = -1
+        """The last index at which a node has seen that nothing is bound to the session."""
         self.misses = 0
         self.is_lost = False
         """Whether the session is known to have ended with something bound to it."""

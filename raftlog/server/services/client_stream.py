@@ -88,6 +88,8 @@ class ClientStream:
         self._pings: dict[GroupId, None] = {}
         self._members: dict[GroupId, tuple[str, ...]] = {}
         """The member addresses last sent to the client, by group."""
+        self._sessions: dict[GroupId, int] = {}
+        """The session that the client has asked about, by group."""
         self._cluster: object = None
         """The cluster's membership when a placed group's members were last sent."""
         self._client_done = False
@@ -180,6 +182,8 @@ class ClientStream:
             self._answer(received, frame.first_call, list(results.values()))
             return
         self._presence.record(frame)
+        if frame.session:
+            self._sessions[frame.group] = frame.session
         if commands:
             self._submit_commands(received, frame.first_call, commands)
         if queries:
@@ -309,11 +313,15 @@ class ClientStream:
         if (cluster := node.replica(META_GROUP).membership) is not self._cluster:
             self._cluster = cluster
             self._members.clear()
+        session = self._sessions.get(group, 0) if node.serves(group) else 0
+        if session and not node.replica(group).applier.sessions.is_unbound(session):
+            session = 0
         is_known, self._members[group] = status.members == self._members.get(group), status.members
         return msgspec.structs.replace(
             status,
             members=() if is_known else tuple(dict.fromkeys((*status.members, *node.members(META_GROUP)))),
             reflected=max(status.reflected, node.reflected_before_move.get(group, 0)),
+            unbound_session=session,
         )
 
     async def _send(self) -> None:

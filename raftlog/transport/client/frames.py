@@ -97,6 +97,8 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     """A random number that all links of one client share, or 0 if the client has only one link."""
     may_return: bool = False
     """Whether the client is about to close its links only to try a leader that it could not reach before."""
+    session: int = 0
+    """A session in a child of a split, about which the client wants `NodeFrame.unbound_session`."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +126,8 @@ class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
     """The reason why outstanding calls are delayed, if they have been waiting for long."""
     machines: bytes = b""
     """The encoded `MachineDirectory`. Sent only with or before `MISROUTED` results, or rejections by a split group."""
+    unbound_session: int = 0
+    """The last `ClientFrame.session` of this group, if that session is open and owns nothing at `applied`."""
 
 
 _client_frames = StructCodec(ClientFrame, pb.ClientFrame)

@@ -123,3 +123,17 @@ async def test_an_outage_of_the_whole_cluster_ends_no_session(world):
             await host.start()
         await write
         assert await client.call(KeyValue.count) == 3
+
+
+@cluster_test(machine=KeyValue)
+async def test_an_unreachable_shard_in_which_the_client_owns_nothing_delays_no_write(world):
+    async with client_of(world, "c", session_ttl=TTL) as client:
+        await client.call(KeyValue.put, KEYS[0], b"")
+        first, _ = await split_machine(world, "kv", 2)
+        await own(client, KEYS[1])
+        await asyncio.sleep(TTL)
+        with cut_off(first):
+            for count in range(1, 12):
+                await asyncio.sleep(1)
+                assert await client.options(deadline=0.5).call(KeyValue.increment, KEYS[3]) == count
+            assert await client.call(KeyValue.get, KEYS[1])
