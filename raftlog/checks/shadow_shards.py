@@ -46,7 +46,6 @@ class ShadowShards:
     ) -> None:
         """`children` are keyed by their numbers among all `shards`. `on_risk` also receives the encoded call."""
         self.whole = whole
-        self._machine = whole.machine
         self._class = type(whole.machine)
         self._children = children
         self._shards = shards
@@ -54,7 +53,6 @@ class ShadowShards:
         self._varying = varying_names(self._class)
         self._keyed = attributes_marked(self._class, ByKey)
         self._copied = [name for name in attributes_marked(self._class, Copied) if name not in self._varying]
-        self._default_dicts = DefaultDicts.of(whole.machine)
         self._calls_to_skip = Counter[Call]()
         self.seen: set[str] = set()
         """The methods that have run."""
@@ -66,7 +64,11 @@ class ShadowShards:
     @property
     def is_outdated(self) -> bool:
         """Whether a migration has replaced the undivided state, so that the children no longer match it."""
-        return self.whole.machine is not self._machine
+        return type(self._machine) is not self._class
+
+    @property
+    def _machine(self) -> StateMachine:
+        return self.whole.machine
 
     def query(self, body: bytes) -> None:
         """Check a query."""
@@ -80,7 +82,7 @@ class ShadowShards:
     def _query(self, call: Call, body: bytes, shard: int | None) -> None:
         before = _FAULT
         with watching_keys(self._machine, self._keyed) as access:
-            sizes = self._default_dicts.sizes() if self._default_dicts else ()
+            sizes = dicts.sizes() if (dicts := DefaultDicts.of(self._machine)) else ()
             access.scanned.clear()
             with suppress(*USER_ERRORS, AnswerBeside, AnswerLater):
                 before = self._machine.query(body)

@@ -186,7 +186,9 @@ class NodeRunner:
 
     async def _serve(self, node: Node, wal: Wal, started: asyncio.Event) -> None:
         """Serve clients, and run the node's background tasks until `stop` is called."""
-        trials = self._context.split_trials = SplitTrials(node, self._context.directory.disk)
+        trials = self._context.split_trials = SplitTrials(
+            node, self._context.directory.disk, self._context.ports.memory_use
+        )
         await trials.load(self._context.directory.first_names)
         self.node = node
         machine = self._context.options.machine

@@ -23,7 +23,7 @@ class DefaultDicts:
         The wrappers of `check_machine` have none, so that check still reports the query.
         """
         saved = () if machine._state is None else machine._state.names
-        names = [name for name in saved if type(getattr(machine, name, None)) is defaultdict]
+        names = [name for name in saved if isinstance(getattr(machine, name, None), defaultdict)]
         return cls(machine, names) if names else None
 
     def sizes(self) -> Sizes:

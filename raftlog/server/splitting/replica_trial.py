@@ -18,12 +18,15 @@ from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import Division
 from raftlog.machine.division import unwrapped_class
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, routing_risk
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.storage import CompactedLog
+from raftlog.util.process_limits import MemoryUse
 from raftlog.util.text import describe_error, printable
+from raftlog.util.units import format_size
 
 _MAX_PENDING: Final = 50_000
 _MAX_PENDING_BYTES: Final = 16 << 20
@@ -31,14 +34,27 @@ _READ_BYTES: Final = 256 << 10
 _SLICE: Final[Micros] = 3_000
 _MAX_WORK_SECONDS: Final = 600.0
 """The time after which a copy, or a call in a copy, counts as endless."""
+_CHECK_EVERY: Final[Micros] = 1_000_000
 _RETRY_AFTER: Final[Micros] = 10_000_000
+_MEMORY_SHARE: Final = 0.8
+"""The share of the node's memory beyond which a trial keeps no copies. It would crash the node again at each start."""
+_OBJECT_FACTOR: Final = 30
+"""A generous ratio between a state's memory and its encoded size."""
 _UNCHECKED: Final = "unchecked"
 
 
 class ReplicaTrial:
     """Adds the findings of one replica to a `TrialRecord`. The owner calls `step` repeatedly, and finally `close`."""
 
-    def __init__(self, replica: Replica, record: TrialRecord, children: Mapping[int, GroupId]) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        record: TrialRecord,
+        children: Mapping[int, GroupId],
+        memory_use: Callable[[], MemoryUse | None],
+    ) -> None:
+        self._memory_use = memory_use
+        self._copies: list[Applier] = []
         self.replica = replica
         self._record = record
         self._children = children
@@ -54,6 +70,8 @@ class ReplicaTrial:
         self._shadow: ShadowShards | None = None
         self._entries = deque[Entry]()
         self._copy_at: Micros = 0
+        self._check_at: Micros = 0
+        self._has_failed = False
         self._checked_to: Index | None = None
         self._risks = deque[tuple[Risk, str, bool]]()
         """The thread's new risks, each with its client and `Finding.is_replicated`."""
@@ -61,13 +79,14 @@ class ReplicaTrial:
 
     def close(self) -> None:
         """Stop checking, and free the copies."""
-        self.replica.call_samples.watcher = self._shadow = None
+        self.replica.call_samples.watcher = None
         self._runner.close()
+        self._drop_copies()
 
     @property
     def is_ready(self) -> bool:
         """Whether the trial has the copies that it needs, or has recorded why it cannot make them."""
-        return self._shadow is not None or not self._needs_state or bool(self._copy_at)
+        return self._shadow is not None or not self._needs_state or self._has_failed
 
     @property
     def backlog(self) -> int:
@@ -106,13 +125,16 @@ class ReplicaTrial:
         try:
             if self._needs_state and self._shadow is None and self._clock.monotonic() >= self._copy_at:
                 await self._copy_state()
+            if self._clock.monotonic() >= self._check_at:
+                self._check_periodically()
             await self._read_entries()
             if self._pending or self._entries:
                 await self._run(self._check_some)
         except CompactedLog:
             self._shadow = None
         except Exception as error:  # noqa: BLE001 - a trial must not stop its node
-            self._shadow, self._copy_at = None, self._clock.monotonic() + _RETRY_AFTER
+            self._shadow, self._copy_at = None, max(self._copy_at, self._clock.monotonic() + _RETRY_AFTER)
+            self._has_failed = True
             self._add(
                 Risk("the state", _UNCHECKED, f"could not be divided or followed: {describe_error(error)}")
             )
@@ -124,11 +146,28 @@ class ReplicaTrial:
             self._record.seen = tuple(sorted(shadow.seen.union(self._record.seen)))
             if shadow.is_outdated or self.replica.is_standby:
                 self._shadow = None
-        if self._shadow is None:
-            self._entries.clear()
+        if self._shadow is None or self.replica.call_samples.watcher is not self:
+            self._drop_copies()
 
-    def check_sessions(self) -> None:
-        """Record that sessions own data. The dry run sees only the sessions that are open at its moment."""
+    def _drop_copies(self) -> None:
+        # An applier has reference cycles, which a node's frozen heap never collects.
+        self._shadow = None
+        self._entries.clear()
+        while self._copies:
+            with suppress(*USER_ERRORS):
+                self._copies.pop().reset()
+
+    def _require_memory(self, copies: int) -> None:
+        if (use := self._memory_use()) is not None:
+            needed = use.used + copies * min(use.used, _OBJECT_FACTOR * self.replica.size)
+            if needed > _MEMORY_SHARE * use.limit:
+                raise MemoryError(f"the node may need {format_size(needed)} of its {format_size(use.limit)}")
+
+    def _check_periodically(self) -> None:
+        self._check_at = self._clock.monotonic() + _CHECK_EVERY
+        if self._shadow is not None:
+            self._require_memory(0)
+        # The dry run sees only the sessions that are open at its moment.
         is_known = any(finding.subject == BOUND_SESSIONS.subject for finding in self._record.findings)
         if (
             not is_known
@@ -138,12 +177,16 @@ class ReplicaTrial:
             self._add(BOUND_SESSIONS, is_replicated=True)
 
     async def _copy_state(self) -> None:
-        replica = self.replica
+        replica, began = self.replica, self._clock.monotonic()
         if replica.serving and not replica.is_standby:
+            self._require_memory(3)  # the third is needed while the state is divided
             if (
                 pieces := await StateCopier(replica, lambda: replica.applier.seal is None).serialize()
             ) is not None:
-                await self._run(partial(self._divide, pieces))
+                try:
+                    await self._run(partial(self._divide, pieces))
+                finally:  # a trial that keeps losing its copies must not spend all its time on new copies
+                    self._copy_at = began + 10 * (self._clock.monotonic() - began)
         if self._shadow is not None and self._checked_to is not None:
             if (missed := self._shadow.whole.applied.index - self._checked_to) > 0:
                 risk = Risk("log entries", _UNCHECKED, "were skipped while the trial copied the state again")
@@ -154,6 +197,7 @@ class ReplicaTrial:
 
         def restore(group: GroupId, state: Sequence[bytes]) -> Applier:
             copy = Applier(self._class, group=group, skipped=applier.skipped, checks_code=False)
+            self._copies.append(copy)
             copy.restore(state)
             return copy
 
@@ -164,6 +208,7 @@ class ReplicaTrial:
             children |= {
                 child.group: restore(child.group, child.pieces) for child in division.of_copy(copy, part)
             }
+            copy.reset()
         by_shard = {shard: children[group] for shard, group in self._children.items()}
         self._shadow = ShadowShards(restore(applier.group, pieces), by_shard, shards, self._on_risk)
 
@@ -215,6 +260,8 @@ class ReplicaTrial:
 
     async def _run(self, work: Callable[[], None]) -> None:
         """Run work on the trial's thread. Raises RuntimeError if the work raises or does not end."""
+        if self.replica.call_samples.watcher is not self:  # closed during the step
+            return
         ended, errors = asyncio.Event(), list[str]()
 
         def guarded() -> None:

@@ -7,7 +7,7 @@ The file `split-trials` (format 1, magic "RAFTLTRI") uses the layout of `raftlog
 """
 
 import asyncio
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -20,6 +20,7 @@ from raftlog.node import Node
 from raftlog.node.conditions import Condition, Notice
 from raftlog.storage import Disk, DiskError, LogDamaged, StorageRefused
 from raftlog.storage.checksummed_file import load_checksummed, save_checksummed
+from raftlog.util.process_limits import MemoryUse
 
 if TYPE_CHECKING:
     from raftlog.server.splitting.replica_trial import ReplicaTrial
@@ -31,7 +32,9 @@ _CHECK: Final = "split_trial"
 _SAVE_EVERY: Final[Micros] = 10_000_000
 _IDLE_SECONDS: Final = 0.2
 _PAUSE_FACTOR: Final = 3
-"""Trials pause for this multiple of the time that they have worked, so they use a quarter of a processor at most."""
+"""Trials pause for this multiple of the time that they have worked, so they use about a quarter of a processor."""
+_MAX_PAUSE_SECONDS: Final = 1.0
+"""A longer pause after a copy would let the log run away."""
 _REPORT_WAIT_SECONDS: Final = 3.0
 _MAX_SAMPLE_BYTES: Final = 1 << 20
 
@@ -43,7 +46,8 @@ class _Stored(msgspec.Struct, frozen=True):
 class SplitTrials:
     """Runs at most one trial for each state machine, until an operator ends the trial or the real split replaces it."""
 
-    def __init__(self, node: Node, disk: Disk) -> None:
+    def __init__(self, node: Node, disk: Disk, memory_use: Callable[[], MemoryUse | None]) -> None:
+        self._memory_use = memory_use
         self._node = node
         self._disk = disk
         self._records: dict[GroupId, TrialRecord] = {}
@@ -172,7 +176,7 @@ class SplitTrials:
                 if replica is not None and group not in self._running:
                     numbers = range(shard, record.shards, len(record.parents))
                     self._running[group] = ReplicaTrial(
-                        replica, record, {each: GroupId(each + 1) for each in numbers}
+                        replica, record, {each: GroupId(each + 1) for each in numbers}, self._memory_use
                     )
 
     async def _run(self) -> None:
@@ -188,10 +192,8 @@ class SplitTrials:
                 earlier, findings = findings, sum(len(record.findings) for record in self._records.values())
                 if now() >= save_at or findings != earlier:
                     save_at = now() + _SAVE_EVERY
-                    for trial in self._running.values():
-                        trial.check_sessions()
                     await self.save()
-                await asyncio.sleep(pause)
+                await asyncio.sleep(min(pause, _MAX_PAUSE_SECONDS))
                 self._follow_replicas()
                 if not self._records:
                     await self.save()

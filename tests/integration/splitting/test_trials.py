@@ -1,6 +1,7 @@
 """Trials and dry runs name what a split would break, and a mistake after a split is reported."""
 
 import asyncio
+import weakref
 from contextlib import suppress
 from unittest.mock import patch
 
@@ -10,6 +11,7 @@ from raftlog import LeadershipLost, Ok, shard_of_key
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
 from raftlog.admin.status import cluster_problem, cluster_warnings, settled_status
 from raftlog.server.splitting import replica_trial, trials
+from raftlog.util.process_limits import MemoryUse
 from statemachines.kv import KeyValue, Put
 from tests.integration.splitting.test_tools import operator_of
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
@@ -184,3 +186,16 @@ async def test_one_node_at_a_time_is_leading_through_two_splits(world):
     for task in tasks:
         assert task.cancel()
     await asyncio.wait(tasks)
+
+
+@cluster_test(machine=Bank, nodes=1)
+async def test_a_trial_frees_its_copies_when_memory_is_short_and_still_checks_keys(world):
+    members, running = await operator_of(world), leader_of(world).server.split_trials._running
+    await begin_trial(members, "bank", 2)
+    copies = [weakref.ref(copy.machine) for copy in running[0]._copies]
+    running[0]._memory_use = lambda: MemoryUse(used=90, limit=100)
+    async with client_of(world, "c") as client:
+        await asyncio.sleep(25)
+        await client.call(Bank.total)
+    assert {copy() for copy in copies} == {None}
+    assert (await findings(members)).keys() == {("the state", "unchecked"), ("Bank.total", "no_key")}

@@ -21,6 +21,7 @@ from raftlog.cli.commands.cluster import commands_to_try
 from raftlog.cli.exit_codes import Exit, exit_code_of
 from raftlog.cli.output import typed_command
 from raftlog.cli.plugins import _BUNDLED_PLUGINS, ENTRY_POINT_GROUP
+from raftlog.core.topology import Group
 from raftlog.machine.call_errors import CallUnknown
 from raftlog.machine.result import Refusal
 from tests.support import ROOT
@@ -189,6 +190,8 @@ def test_a_cluster_shows_commands_that_fit_its_machine(tmp_path: Path) -> None:
         (["Shop"], "raftlog.Client(['127.0.0.1:1'])", "kv put"),
         (["Shop", "Sql", "Sql"], 'sql "select 1 + 1" --machine m1 --dir', "kv put"),
     ):
-        machines: Any = [SimpleNamespace(name=f"m{n}", machine=each) for n, each in enumerate(classes)]
+        machines: Any = [
+            SimpleNamespace(place=Group.of(n, f"m{n}"), machine=each) for n, each in enumerate(classes)
+        ]
         text = commands_to_try(cluster, machines)
         assert (shown in text, other in text, "http://a:1" in text) == (True, False, True)
