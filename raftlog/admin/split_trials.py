@@ -54,7 +54,7 @@ class ClusterUsage:
             yield f"the calls that {name} has served: {reason}"
         for name, usage in self.nodes.items() if self.trials else ():
             if usage.trial is None:
-                yield f"the calls that {name} serves, because it has no trial: repeat --trial"
+                yield f"the calls that {name} serves, because it has no trial: repeat --trial or --cancel"
             elif usage.trial.shards % self.shards:  # keys that share one of 8 shards also share one of 4
                 yield f"live calls for {self.shards} shards, because the trial is for {usage.trial.shards}"
             elif usage.is_copying:

@@ -24,7 +24,7 @@ from raftlog.checks.command_log import CommandLog, entry_for
 from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, StepLimitReached
 from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.generate.state_calls import calls_for
-from raftlog.checks.shadow_shards import ShadowShards, own_calls
+from raftlog.checks.shadow_shards import ShadowShards
 from raftlog.checks.shard_results import ask, changed_values, is_equivalent
 from raftlog.core.entry import Command, encode_commands
 from raftlog.core.ids import GroupId
@@ -48,6 +48,7 @@ from raftlog.machine.split_risks import (
     EVENT_ORDER,
     Risk,
     is_ready_made,
+    own_calls,
     routing_risk,
     varying_names,
 )
@@ -147,7 +148,10 @@ def find_division_problem(
                         f"in a split into {_CHECKED_SHARDS} shards after {len(commands)} commands, {problem}"
                     )
                 for risk in dry_run.risks.values():
-                    if risk.kind != "result":  # generated calls pair keys with other keys' data
+                    if risk.kind not in (
+                        "result",
+                        "timer",
+                    ):  # generated calls pair keys with other keys' data
                         on_warning(str(risk))
     return ""
 
@@ -212,7 +216,7 @@ class _DryRun:
                 states |= {child.group: child for child in division.of_copy(copy, part)}
                 seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
-            unseen = () if problem else self._try_calls(pieces, states, [*(recent or ()), *samples])
+            unseen = self._try_calls(pieces, states, [*(recent or ()), *samples])
         except NotDivisible:
             raise
         except USER_ERRORS as error:

@@ -1,7 +1,7 @@
 """`ShadowShards`, which runs calls on a disposable state and on its divided copies, for a trial and for a dry run.
 
-A call with a key keeps its meaning if it uses only `ByKey` entries of its own shard, and changes no `Copied` attribute.
-Both are observed on the undivided state. State that `keep_keys` divides has no such rule, so results are compared too.
+A call with a key keeps its meaning if it uses only its own shard's `ByKey` entries and timers, and changes no `Copied`
+attribute. That is observed on the undivided state. For state that `keep_keys` divides, results are compared too.
 """
 
 from collections import Counter
@@ -12,22 +12,24 @@ from typing import Any, Final
 from raftlog.checks.detectors.key_access import KeyAccess, watching_keys
 from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.shard_results import ask, changed_values
+from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
 from raftlog.machine.division import attributes_marked
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.saving.marks import ByKey, Copied
+from raftlog.machine.saving.marks import Copied
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.sharding import MalformedCall, call_in, fits_any_shard, keys_of, shard_of
-from raftlog.machine.split_risks import Risk, is_ready_made, varying_names
+from raftlog.machine.split_risks import Risk, is_ready_made, keyed_attributes, varying_names
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.timer_requests import TimerChange
 
 _COPIED_BYTES_PER_CALL: Final = 20_000
 """`Copied` attributes with a longer text are compared around only some calls of each method."""
+_SPARE_TIMERS: Final = 10_000
 _FAULT: Final = Result(Kind.FAULT)
 
 
@@ -51,9 +53,15 @@ class ShadowShards:
         self._shards = shards
         self._on_risk = on_risk
         self._varying = varying_names(self._class)
-        self._keyed = attributes_marked(self._class, ByKey)
+        self._keyed = keyed_attributes(self._class)
         self._copied = [name for name in attributes_marked(self._class, Copied) if name not in self._varying]
         self._calls_to_skip = Counter[Call]()
+        self._timer_shards = {
+            timer.key: (self._shard_of_timer(timer.call), 0)
+            for timer in whole.timers.in_order()
+            if isinstance(timer.key, str)
+        }
+        """For each named timer, its shard and the index at which it was set."""
         self.seen: set[str] = set()
         """The methods that have run."""
         whole.intercept_calls(self._run)
@@ -118,11 +126,13 @@ class ShadowShards:
         if shard is None or not self._is_checked(call):
             return method(*arguments)
         before, copies = _FAULT, self._copies_before(call)
+        context, earlier = arguments[1], len(arguments[1].timer_changes)
         with watching_keys(self._machine, self._keyed) as access:
             try:
                 return (before := method(*arguments))
             finally:
                 risks = [*self._access_risks(call, body, shard, access), *self._copy_risks(call, copies)]
+                risks += [*self._timer_risks(call, shard, context.timer_changes[earlier:], context.index)][:1]
                 for risk in risks or self._result_risks(call, body, before, after, is_merged=False):
                     self._on_risk(risk, body)
 
@@ -164,6 +174,38 @@ class ShadowShards:
                 f"that is enough, add {call.ids[0]!r} to varies_with_shards",
             )
 
+    def _timer_risks(
+        self, call: Call, shard: int, changes: Sequence[TimerChange], index: Index
+    ) -> Iterator[Risk]:
+        timers, known = self.whole.timers, self._timer_shards
+
+        def is_pending(name: str) -> bool:
+            return (
+                known[name][1] == index or timers.due_of(name) is not None
+            )  # the table changes after the entry
+
+        for change in changes:
+            if change.call is not None and self._shard_of_timer(change.call) not in (None, shard):
+                text = f"sets a timer for {call_text(self._machine, change.call)}, which will run in the wrong shard"
+                yield Risk(call.where, "timer", f"{text}: give the keys the same {{tag}}")
+            if (name := change.name) is None:
+                continue
+            if name in known and is_pending(name) and known[name][0] != shard:
+                text = (
+                    f"cancels or replaces the timer {short_repr(name)}, which will still run in another shard"
+                )
+                yield Risk(call.where, "timer", f"{text}: use each timer's name with only one key")
+            known[name] = shard, 0 if change.call is None else index
+        if len(known) > 2 * len(timers) + _SPARE_TIMERS:
+            self._timer_shards = {name: known[name] for name in known if is_pending(name)}
+
+    def _shard_of_timer(self, body: bytes) -> int | None:
+        """Return the shard of a timer's call: None without a key, and -1 if the call fits no shard."""
+        try:
+            return shard_of(call_in(self._class, body), body, self._shards)
+        except NotShardable:
+            return -1
+
     def _copies_before(self, call: Call) -> dict[str, str]:
         if self._calls_to_skip[call]:
             self._calls_to_skip[call] -= 1
@@ -194,12 +236,6 @@ class ShadowShards:
                 "result",
                 f"would return {new} instead of {old}, in {call_text(self._machine, body)}",
             )
-
-
-def own_calls(machine: type[StateMachine]) -> list[Call]:
-    """Return the commands and queries of a class, except those of ready-made state machines."""
-    methods = machine_methods(machine).values() if issubclass(machine, Machine) else ()
-    return [method.call for method in methods if not is_ready_made(machine, method.call)]
 
 
 def _detached(context: Context) -> Context:

@@ -7,10 +7,13 @@ from typing import Final, NamedTuple
 import msgspec
 
 from raftlog.core.ids import META_GROUP, GroupId, Micros
+from raftlog.machine.division import attributes_marked
 from raftlog.machine.method import Call
+from raftlog.machine.saving.marks import ByKey
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.typed_machine import Machine, machine_methods
 
 MAX_CLIENTS: Final = 5
 """The max number of clients that a finding names."""
@@ -108,9 +111,24 @@ def routing_risk(machine: type[StateMachine], call: Call, body: bytes, shards: i
         return Risk(
             call.where,
             "varies",
-            "returns a version that is valid only for a prefix with a {tag}: see `raftlog docs splitting`",
+            "uses versions, which will be valid only for keys with the same {tag}: see `raftlog docs splitting`",
         )
     return None
+
+
+def own_calls(machine: type[StateMachine]) -> list[Call]:
+    """Return the commands and queries of a class, except those of ready-made state machines."""
+    methods = machine_methods(machine).values() if issubclass(machine, Machine) else ()
+    return [method.call for method in methods if not is_ready_made(machine, method.call)]
+
+
+def keyed_attributes(machine: type[StateMachine]) -> list[str]:
+    """Return the attributes whose keys must be in the right shard, and which the user's own methods could change."""
+    return (
+        [*attributes_marked(machine, ByKey), *getattr(machine, "_keyed_state", ())]
+        if own_calls(machine)
+        else []
+    )
 
 
 def is_ready_made(machine: type[StateMachine], call: Call) -> bool:

@@ -144,8 +144,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     console_view = "statemachines.kv.console:keys"
     http_front_end = "statemachines.kv.http:ROUTES"
     part_roles = "statemachines.kv.roles:part_roles"
-    varies_with_shards: ClassVar[tuple[str, ...]] = ("store_version", "list_keys")
-    """The merged queries whose results a split changes, because they add up the versions of all shards."""
+    varies_with_shards: ClassVar[tuple[str, ...]] = (
+        "store_version", "list_keys", "get_as_of", "list_as_of", "key_history", "changes_since", "diff_key",
+        "diff_keys", "roll_back_key", "roll_back_keys",
+    )  # fmt: skip
+    """The methods that add up the versions of all shards, or that may be given the version of another shard."""
+    _keyed_state: ClassVar[tuple[str, ...]] = ("_items",)
+    """Checked like `ByKey` attributes, because the commands of a subclass can store any key."""
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""
     _reclaimed_per_command: ClassVar[int] = 1000

@@ -136,6 +136,7 @@ class NotKept(MachineError):
         time = datetime.fromtimestamp(-(-self.oldest_time // 1_000_000), UTC)
         may_be_foreign = self.cause != "erased" and may_be_in_range(self.newest)
         return (
+            f"{'the version is of another shard, or else ' * may_be_foreign}"
             f"{_CAUSES.get(self.cause, self.cause)}: the oldest version is {self.oldest}, from "
             f"{time:%Y-%m-%d %H:%M:%S} UTC, and the newest is {self.newest}"
             + (f". {FOREIGN_VERSION}, or a time" if may_be_foreign else "")

@@ -59,9 +59,8 @@ _current = ContextVar[KeyAccess | None]("key access", default=None)
 def watching_keys(machine: object, names: Sequence[str]) -> Iterator[KeyAccess]:
     """Record how a block uses these attributes of a disposable state machine."""
     for name in names:
-        if (container := getattr(machine, name, None)) is not None and "_is_watched" not in vars(
-            type(container)
-        ):
+        container = getattr(machine, name, None)
+        if isinstance(container, dict | Set) and "_is_watched" not in vars(type(container)):
             setattr(machine, name, _watched(container))
     token = _current.set(access := KeyAccess({name: getattr(machine, name, None) for name in names}))
     try:

@@ -24,7 +24,7 @@ from raftlog.admin.splits import (
     run_split,
 )
 from raftlog.admin.values import SplitStatus
-from raftlog.cli.exit_codes import CommandFailed
+from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.output import show, utc_date
 from raftlog.cli.parameters import TIMEOUT, Seconds
@@ -247,7 +247,7 @@ def split(
     }
     if plan.problem:
         return invocation.report(
-            value, *_describe_trial(plan.usage), failed=CommandFailed(f"{plan.problem}; nothing was changed")
+            value, *_describe_risks(plan), failed=CommandFailed(f"{plan.problem}; nothing was changed")
         )
     if dry_run:
         return invocation.report(value, *_describe_plan(plan), "dry run: nothing was changed")
@@ -294,11 +294,14 @@ def _cancel(invocation: Invocation, name: str) -> None:
     lines = [f"the split of {name} is cancelled"] if is_cancelled else []
     if usage.trials:
         value |= {"trial": _trial_as_json(usage), "unreachable": list(usage.failures)}
-        lines += [*_describe_trial(usage), f"the trial of {name} has ended"]
-        lines += (
-            f"warning: repeat the command for {node}: {reason}" for node, reason in usage.failures.items()
+        lines += [*_describe_trial(usage), f"the trial of {name} has ended on {', '.join(usage.nodes)}"]
+    failed = None
+    if usage.trials and usage.failures:
+        reasons = "; ".join(f"{node}: {reason}" for node, reason in usage.failures.items())
+        failed = CommandFailed(
+            f"the trial may continue elsewhere, so repeat the command: {reasons}", Exit.UNKNOWN
         )
-    invocation.report(value, *lines)
+    invocation.report(value, *lines, failed=failed)
 
 
 def _trial_as_json(usage: ClusterUsage) -> dict[str, object] | None:
@@ -322,7 +325,17 @@ def _describe_trial(usage: ClusterUsage) -> Iterator[str]:
             f"trial of {trial['shards']} shards since {trial['since']}; calls: {trial['calls']:,}; "
             f"findings: {len(usage.findings) or 'none'}"
         )
-        yield from (f"finding: {finding}, last at {utc_date(finding.last_at)}" for finding in usage.findings)
+        yield from (
+            f"finding: {finding}, last found at {utc_date(finding.last_at)}" for finding in usage.findings
+        )
+
+
+def _describe_risks(plan: SplitPlan) -> Iterator[str]:
+    yield from _describe_trial(plan.usage)
+    found = tuple(f"{finding.subject} " for finding in plan.usage.findings)
+    for warning in plan.warnings:
+        if not warning.removeprefix("a recent call of ").startswith(found):
+            yield f"warning: {warning}"
 
 
 def _describe_plan(plan: SplitPlan) -> Iterator[object]:
@@ -350,8 +363,7 @@ def _describe_plan(plan: SplitPlan) -> Iterator[object]:
     yield f"the calls of one parent at a time wait for about {plan.pause_seconds:,.0f} s, and longer on busy nodes"
     if status.first_parent:  # group 0 is never removed
         yield f"events from before the split stay readable for {format_duration(plan.request.keep_parents / 1e6)}"
-    yield from _describe_trial(plan.usage)
-    yield from (f"warning: {warning}" for warning in plan.warnings)
+    yield from _describe_risks(plan)
     yield from (f"not checked: {gap}" for gap in plan.unchecked)
 
 

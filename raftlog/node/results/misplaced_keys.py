@@ -13,9 +13,10 @@ from sortedcontainers import SortedSet
 
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Index
-from raftlog.machine.division import attributes_marked, unwrapped_class, unwrapped_machine
-from raftlog.machine.saving.marks import ByKey
+from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.shard_key import shard_of_key
+from raftlog.machine.split_risks import keyed_attributes
+from raftlog.machine.state_machine import MACHINE, TIMERS
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
@@ -44,7 +45,7 @@ class MisplacedKeys:
         listed = context.wal.listed.find(queue.applier.group)
         self._shard, self._shards = (listed.shard, listed.shards) if listed else (0, 0)
         newest = unwrapped_class(queue.applier.class_versions.newest)
-        self._names = attributes_marked(newest, ByKey) if self._shards > 1 else []
+        self._names = keyed_attributes(newest) if self._shards > 1 else []
         self.is_enabled = bool(self._names)
         self._ends: dict[str, tuple[int, object]] = {}
         """The size and the newest key of each container at its last check."""
@@ -124,10 +125,14 @@ class MisplacedKeys:
         applier = self._queue.applier
         payloads = (each.entry.payload for each in entries if each.entry.kind is EntryKind.COMMANDS)
         methods = dict.fromkeys(
-            applier.method_of(command) for each in payloads for command in decode_commands(each)
+            applier.method_of(command)
+            for each in payloads
+            for command in decode_commands(each)
+            if command.machine in (MACHINE, TIMERS)
         )
+        cause = " or ".join(methods) if 1 <= len(methods) <= 3 else "a command"
         sentence = (
-            f"{' or '.join(islice(methods, 5)) or 'a command'} has stored the key {key!r:.100} of shard {shard} in the "
+            f"{cause} has stored the key {key!r:.100} of shard {shard} in the "
             f"ByKey attribute {name} of shard {self._shard}, where calls with that key do not find it: correct the "
             "command, and move the entry (`raftlog docs splitting`)"
         )

@@ -11,16 +11,18 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from raftlog.admin.values import TrialRecord
-from raftlog.checks.shadow_shards import ShadowShards, own_calls
+from raftlog.checks.shadow_shards import ShadowShards
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
+from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.sharding import MalformedCall, call_in
-from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, routing_risk
+from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, own_calls, routing_risk
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.storage import CompactedLog
@@ -79,6 +81,11 @@ class ReplicaTrial:
 
     def close(self) -> None:
         """Stop checking, and free the copies."""
+        if self._pending:
+            self._add(
+                Risk("calls", _UNCHECKED, "were still waiting when their replica stopped"),
+                count=len(self._pending),
+            )
         self.replica.call_samples.watcher = None
         self._runner.close()
         self._drop_copies()
@@ -180,37 +187,46 @@ class ReplicaTrial:
         replica, began = self.replica, self._clock.monotonic()
         if replica.serving and not replica.is_standby:
             self._require_memory(3)  # the third is needed while the state is divided
-            if (
-                pieces := await StateCopier(replica, lambda: replica.applier.seal is None).serialize()
-            ) is not None:
-                try:
-                    await self._run(partial(self._divide, pieces))
-                finally:  # a trial that keeps losing its copies must not spend all its time on new copies
-                    self._copy_at = began + 10 * (self._clock.monotonic() - began)
+            copier = StateCopier(replica, lambda: replica.applier.seal is None)
+            try:
+                # Serializing a large state in this process would stall all groups, and cause elections.
+                if (fork := await copier.start_fork(self._divide_in_fork)) is not None:
+                    await self._run(partial(self._restore_all, await fork))
+                elif (pieces := await copier.serialize()) is not None:
+                    await self._run(lambda: self._restore_all(self._divide(pieces)))
+            finally:  # a trial that keeps losing its copies must not spend all its time on new copies
+                self._copy_at = began + 10 * (self._clock.monotonic() - began)
         if self._shadow is not None and self._checked_to is not None:
             if (missed := self._shadow.whole.applied.index - self._checked_to) > 0:
                 risk = Risk("log entries", _UNCHECKED, "were skipped while the trial copied the state again")
                 self._add(risk, count=missed, is_replicated=True)
 
-    def _divide(self, pieces: Sequence[bytes]) -> None:
-        applier, shards = self.replica.applier, self._record.shards
+    def _divide_in_fork(self) -> bytes:
+        applier = self.replica.applier
+        return self._divide(list(applier.write(applier.capture())))
 
-        def restore(group: GroupId, state: Sequence[bytes]) -> Applier:
-            copy = Applier(self._class, group=group, skipped=applier.skipped, checks_code=False)
-            self._copies.append(copy)
-            copy.restore(state)
-            return copy
-
-        division, children = Division(self._children, shards), dict[GroupId, Applier]()
+    def _divide(self, pieces: Sequence[bytes]) -> bytes:
+        """Return a serialized state together with its children."""
+        division, children = Division(self._children, self._record.shards), list[ChildState]()
         for part in division.parts:
-            copy = restore(applier.group, pieces)
-            copy.rewind_as_child(applier.group)  # drops the unhandled events, for which a real split waits
-            children |= {
-                child.group: restore(child.group, child.pieces) for child in division.of_copy(copy, part)
-            }
+            copy = self._restore(self.replica.group, pieces)
+            copy.rewind_as_child(copy.group)  # drops the unhandled events, for which a real split waits
+            children += division.of_copy(copy, part)
             copy.reset()
-        by_shard = {shard: children[group] for shard, group in self._children.items()}
-        self._shadow = ShadowShards(restore(applier.group, pieces), by_shard, shards, self._on_risk)
+        return msgspec.msgpack.encode((pieces, children))
+
+    def _restore_all(self, divided: bytes) -> None:
+        pieces, states = msgspec.msgpack.decode(divided, type=tuple[list[bytes], list[ChildState]])
+        by_group = {child.group: self._restore(child.group, child.pieces) for child in states}
+        children = {shard: by_group[group] for shard, group in self._children.items()}
+        whole = self._restore(self.replica.group, pieces)
+        self._shadow = ShadowShards(whole, children, self._record.shards, self._on_risk)
+
+    def _restore(self, group: GroupId, pieces: Sequence[bytes]) -> Applier:
+        copy = Applier(self._class, group=group, skipped=self.replica.applier.skipped, checks_code=False)
+        self._copies.append(copy)
+        copy.restore(pieces)
+        return copy
 
     async def _read_entries(self) -> None:
         if self._shadow is not None and not self._entries:
@@ -238,6 +254,10 @@ class ReplicaTrial:
                     self._risks.append((risk, client, False))
                 if call.is_query and shadow is not None and not shadow.is_outdated:
                     shadow.query(body)
+                elif call.is_query and self._needs_state and not self._has_failed:
+                    self._risks.append(
+                        (Risk("reads", _UNCHECKED, "came while there was no copy of the state"), "", False)
+                    )
 
     def _on_risk(self, risk: Risk, body: bytes) -> None:
         self._risks.append((risk, self._senders.get(hash(body), ""), not call_in(self._class, body).is_query))

@@ -16,6 +16,7 @@ import msgspec
 from raftlog.admin.values import CallSample, SplitUsage, TrialRecord
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.split import Split
+from raftlog.machine.groups import MachineNotChanged
 from raftlog.node import Node
 from raftlog.node.conditions import Condition, Notice
 from raftlog.storage import Disk, DiskError, LogDamaged, StorageRefused
@@ -72,9 +73,10 @@ class SplitTrials:
             self._restart()
 
     async def begin(self, split: Split) -> None:
-        """Begin the trial of a planned split, unless it runs. A trial of another number of shards is replaced."""
-        if (old := self._records.get(split.first_parent)) is None or old.shards != split.shards:
-            self._remove(split.first_parent)
+        """Begin the trial of a planned split, unless it runs. Raises MachineNotChanged if another trial runs."""
+        if (old := self._records.get(split.first_parent)) is not None and old.shards != split.shards:
+            raise MachineNotChanged(f"a trial of {old.shards} shards runs: end it with --cancel first")
+        if old is None:
             self._records[split.first_parent] = TrialRecord(
                 name=split.name,
                 first_parent=split.first_parent,
@@ -120,11 +122,9 @@ class SplitTrials:
         )
 
     def conditions(self) -> Iterator[Condition]:
-        for record in self._records.values():
+        if trials := ", ".join(f"{each.name} into {each.shards} shards" for each in self._records.values()):
             yield Condition(
-                Notice.SPLIT_TRIAL,
-                f"it tries a split of {record.name} into {record.shards} shards: `raftlog machine split {record.name} "
-                f"--shards {record.shards} --dry-run` shows the findings, and --cancel ends the trial",
+                Notice.SPLIT_TRIAL, f"it tries a split of {trials}: see `raftlog machine split --help`"
             )
 
     async def save(self) -> None:
@@ -144,7 +144,9 @@ class SplitTrials:
 
     async def close(self) -> None:
         """Save the last findings of a node that stops."""
-        if self._records:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
             await self.save()
 
     def _remove(self, first_parent: GroupId) -> None:

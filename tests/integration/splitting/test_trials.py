@@ -7,7 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog import LeadershipLost, Ok, shard_of_key
+from raftlog import Context, LeadershipLost, Ok, command, shard_of_key
+from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
 from raftlog.admin.status import cluster_problem, cluster_warnings, settled_status
 from raftlog.server.splitting import replica_trial, trials
@@ -199,3 +200,39 @@ async def test_a_trial_frees_its_copies_when_memory_is_short_and_still_checks_ke
         await client.call(Bank.total)
     assert {copy() for copy in copies} == {None}
     assert (await findings(members)).keys() == {("the state", "unchecked"), ("Bank.total", "no_key")}
+
+
+class Indexed(KeyValue):
+    @command(shard_by="key")
+    def put_both(self, context: Context, key: str, other: str) -> None:
+        self.put(context, key, b"")
+        self.put(context, other, b"")
+
+    @command(shard_by="key")
+    def arm(self, context: Context, key: str, other: str) -> None:
+        context.call_after(10**9, self.delete, other, name=f"alarm {other}")
+
+    @command(shard_by="key")
+    def disarm(self, context: Context, key: str, other: str) -> None:
+        context.cancel_timer(f"alarm {other}")
+
+
+@cluster_test(machine=Indexed, nodes=1)
+async def test_the_keys_and_timers_of_a_subclass_of_kv_are_checked(world):
+    members, methods = await operator_of(world), (Indexed.put_both, Indexed.disarm, Indexed.arm)
+    async with client_of(world, "c") as client:
+        await client.call(Indexed.arm, THERE, THERE)
+        await begin_trial(members, "indexed", 2)
+        with pytest.raises(ChangeNotDone, match="a trial of 2 shards runs"):
+            await begin_trial(members, "indexed", 4)
+        for other in HERE, HERE, THERE:
+            for method in methods:
+                await client.call(method, HERE, other)
+        assert await findings(members, "indexed") == {
+            ("Indexed.put_both", "other_shard"): 1,
+            ("Indexed.disarm", "timer"): 1,
+            ("Indexed.arm", "timer"): 1,
+        }
+        await split_machine(members, "indexed", 2)
+        await client.call(Indexed.put_both, HERE, THERE)
+        assert "Indexed.put_both has stored" in await warnings_of(members)

@@ -9,6 +9,7 @@ from raftlog.core.entry import Command, encode_commands
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import Division
 from raftlog.machine.sessions import Sessions
+from raftlog.machine.split_risks import BOUND_SESSIONS
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.machine.timer_table import command_to_fire
 from statemachines.kv import HistoryLimits, KeyValue, Put
@@ -66,7 +67,7 @@ def test_keys_keep_their_versions_expiry_and_history():
     assert sum(part.history.bytes for part in parts) == whole.history.bytes
     assert {part.quota for part in parts} == {1 << 20}
     report = dry_run_division(parent, CHILDREN, 6, ())
-    assert (report.problem, report.warnings) == ("", ())
+    assert (report.problem, report.warnings) == ("", (str(BOUND_SESSIONS),))
 
 
 def test_ttls_sessions_and_a_pending_bulk_deletion_remove_each_key_once():
