@@ -90,7 +90,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             add_written_partitions announce_leader awaited_instructions begin_checkpoint confirm_instructions
             has_restoring_offsets next_instructions record_groups reset_offsets
         """,
-        (0, 5): "cleanup_failure",
+        (0, 5): "cleanup_failure may_delete_records needs_stamp stamp_log",
     },
     "statemachines.topics.record_group": {
         (0, 4): """
@@ -98,7 +98,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             marked_since offset_since partition_sizes partition_views producers read read_committed receipt
             surplus
         """,
-        (0, 5): "cleanup_failure",
+        (0, 5): "cleanup_failure may_delete_records needs_stamp stamp_log",
     },
 }
 """By defining module and release: names and aliases of methods, event types, and routes as `METHOD:PATH`."""

@@ -13,6 +13,8 @@ _GRACE_SECONDS = 20.0
 class CheckReporter:
     """Reports one check as skipped while the check fails in any log. `raftlog docs metrics` lists the names.
 
+    A check that consists of several jobs in one log passes the job's number as `log`.
+
     Example:
         retention = CheckReporter(node, "topic_retention")
         with retention.attempt(log):

@@ -26,7 +26,7 @@ from raftlog import LocalFailure, ParentProcess, Worker, WorkerEnded
 from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
 from statemachines.topics.compression import NoCodec, Unreadable, compress, decompress
 from statemachines.topics.isolation import AbortedBatches, aborted_within
-from statemachines.topics.partition import Compacted, Partition
+from statemachines.topics.partition import Compacted, CompactionFailure, Partition
 from statemachines.topics.records import Malformed, Record, records, with_time
 from statemachines.topics.segments import Segment
 
@@ -38,6 +38,9 @@ _DIGEST_BYTES = 16
 _CHUNK_BYTES = 1 << 20
 _MAX_PARTITIONS, _MAX_BYTES = 1000, 256 << 20
 """Limits per child process, since its output needs extra disk space. A single partition may exceed them."""
+_INT64 = range(-(1 << 63), 1 << 63)
+_MAX_HORIZON = 1 << 52
+"""A delete horizon that is never reached, and that leaves room for the timestamp deltas of the batch's records."""
 _NICE = 10
 _PROGRAM = "from statemachines.topics.compaction import work; work()"
 
@@ -51,7 +54,7 @@ class OffsetMap(NamedTuple):
 
 
 class TombstoneClock(NamedTuple):
-    """The current time and the tombstone retention (`delete.retention.ms`), both in milliseconds."""
+    """The `Compacted.tombstone_time` and the tombstone retention (`delete.retention.ms`), both in milliseconds."""
 
     now: int
     retention_ms: int
@@ -128,6 +131,7 @@ class Compactor:
             for record in survivors
         )
         latest = batch.base_timestamp + max(record.time for record in survivors)
+        latest = max(_INT64[0], min(latest, _INT64[-1]))
         smaller = batch._replace(base_timestamp=base_time, max_timestamp=latest, records=len(survivors))
         return with_records(smaller, compress(batch.codec, new_content), horizon=horizon is not None)
 
@@ -143,27 +147,31 @@ class Compactor:
             return False
         return self._offset_map.offsets.get(_key_digest(record.key), -1) <= batch.offset + record.offset_delta
 
-    def _horizon(self, survivors: Iterable[Record], batch: Batch) -> int | None:
+    def _horizon(self, survivors: Sequence[Record], batch: Batch) -> int | None:
         """Return the delete horizon for a batch with the remaining records.
 
-        Return None if there is no tombstone, or if the records that the tombstones delete may still exist.
+        Return None if there is no tombstone, or if the records that the tombstones delete may still exist. A batch
+        also keeps its tombstones if a timestamp is too far from the horizon to be encoded.
         """
         if not any(record.is_tombstone for record in survivors):
             return None
         if batch.delete_horizon is not None or batch.end > self._offset_map.end:
             return batch.delete_horizon
-        return self._clock.now + self._clock.retention_ms
+        horizon = min(self._clock.now + self._clock.retention_ms, _MAX_HORIZON)
+        fits = all(batch.base_timestamp + record.time - horizon in _INT64 for record in survivors)
+        return horizon if fits else None
 
 
 class CompactionJob:
     """The compaction of one partition: the closed segments at one moment, and the segments that replace them."""
 
     def __init__(
-        self, partition: Partition, max_segment_bytes: int, clock: TombstoneClock, until: int | None = None
+        self, partition: Partition, max_segment_bytes: int, now: int, retention_ms: int, until: int | None
     ) -> None:
         """Plan the job. Adjacent segments are merged up to `max_segment_bytes` bytes.
 
-        The job stops at the first segment that has a timestamp after `until` (milliseconds).
+        The job stops at the first segment that was written after `until`. `now` and `until` are log times in
+        milliseconds, and `retention_ms` is the retention of tombstones.
         """
         assert partition.compacted is not None, "the partition's topic must be compacted"
         self._partition = partition
@@ -171,7 +179,8 @@ class CompactionJob:
         self._old = partition.compactable_segments(until)
         self._aborted = aborted_within(partition.aborted, 0, partition.offset_after(len(self._old)))
         self._groups = list(_merge_groups(self._old, max_segment_bytes))
-        self._clock = clock
+        self._now = now
+        self._clock = TombstoneClock(partition.compacted.tombstone_time(now), retention_ms)
         self._result: tuple[list[Segment], Compacted, bool] | None = None
         self.size = sum(segment.size for segment in self._old)
         self.read_error = ""
@@ -193,18 +202,23 @@ class CompactionJob:
             raise
         finally:
             sender.join()
-        self._result = (
-            [segment for segment in new_segments if segment.size],
-            Compacted(end, horizon),
-            all_readable,
-        )
+        self._result = new_segments, Compacted(end, horizon), all_readable
 
-    def install(self) -> None:
-        """Replace the partition's segments, if `run` has succeeded."""
-        if self._result is not None:
-            segments, compacted, all_readable = self._result
-            self._partition.replace(self._old, segments, compacted)
-            self._partition.unreadable_before = 0 if all_readable else compacted.end
+    def install(self) -> bool:
+        """Replace the partition's segments if `run` has succeeded, and return whether it has."""
+        if self._result is None:
+            return False
+        segments, compacted, all_readable = self._result
+        # Not in `run`: a new term may have shifted the times since.
+        for segment, group in zip(segments, self._groups, strict=True):
+            segment.written = max(source.written for source in group)
+        self._partition.replace(self._old, [segment for segment in segments if segment.size], compacted)
+        self._partition.unreadable_before = 0 if all_readable else compacted.end
+        self._partition.compaction_failure = None
+        return True
+
+    def record_failure(self, reason: str) -> None:
+        self._partition.compaction_failure = CompactionFailure(self._now, reason)
 
     def _send(self, worker: Worker) -> None:
         """Send the child the dirty segments for the offset map, and then all segments to be compacted."""
@@ -247,7 +261,9 @@ class CompactionProcess:
     def finish(self) -> str:
         """Install the results of the jobs that succeeded. Return why the next job failed, or an empty string."""
         for job in self._jobs:
-            job.install()
+            if not job.install():
+                job.record_failure(self._failure)
+                break  # the next pass runs the remaining jobs
         return self._failure
 
     def _run(self) -> None:

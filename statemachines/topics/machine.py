@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog import AttachedMatch, CheckpointAt, Context, Machine, SharedFile, command, query
+from raftlog import AttachedMatch, CheckpointAt, Context, LogClock, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch
@@ -292,6 +292,11 @@ class Topics(Machine):
         """Delete a partition's records before an offset (-1 for all), and return the new start offset."""
         return self._store.delete_records(topic, partition, before)
 
+    @query(errors=[TopicsError])
+    def may_delete_records(self, topic: str, partition: int) -> None:
+        """Reject Kafka's DeleteRecords for a topic that is only compacted. `delete_records` ignores the policy."""
+        self._store.check_deletion_policy(topic, partition)
+
     @query
     def read(self, parts: list[Part], most: int) -> list[Read]:
         """Read about `most` bytes in total from several partitions. The first batch is returned whatever its size."""
@@ -323,6 +328,17 @@ class Topics(Machine):
         }
 
     @query
+    def needs_stamp(self, now: int) -> bool:
+        """Return whether the log has been idle for so long at the log time `now` that `stamp_log` is due."""
+        timeouts = (transaction.timeout_ms for transaction in self._transactions.open.values())
+        expiries = [_GROUP_RETENTION_MICROS // 1000] if self._groups or self._transactions.by_id else []
+        return self._store.needs_stamp(now, chain(timeouts, expiries))
+
+    @command
+    def stamp_log(self) -> None:
+        """Record the time in the log, so that idle time counts towards all ages. Needs feature level 10."""
+
+    @query
     def has_expired(self, now: int) -> bool:
         """Return whether `expire` would remove anything at the log time `now`."""
         return any(
@@ -339,9 +355,10 @@ class Topics(Machine):
         return self._store.surplus(now)
 
     @query
-    def compact(self, now: int) -> str:
-        """Start compacting this node's dirty partitions in the background. `now` is in milliseconds.
+    def compact(self, now: int | None = None) -> str:
+        """Start compacting this node's dirty partitions in the background.
 
+        `now` is a log time in milliseconds, by default the time of the last applied entry.
         A later call installs the result. Return the reason if compaction has failed, or else an empty string.
         Compaction never affects the result of a command.
         """
@@ -821,6 +838,9 @@ class Topics(Machine):
 
     def remove_scratch_files(self) -> None:
         """Do nothing: each record file is deleted as soon as nothing refers to it."""
+
+    def attach_log_clock(self, clock: LogClock) -> None:
+        self._store.clock = clock
 
     def shift_times(self, gap: int) -> None:
         """Add the gap between two leaders' clocks to all stored log times, so that nothing expires early."""

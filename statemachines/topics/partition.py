@@ -8,6 +8,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import takewhile
 from operator import attrgetter
+from typing import NamedTuple
 
 import msgspec
 
@@ -42,7 +43,20 @@ class Compacted(msgspec.Struct, frozen=True, array_like=True):
     end: int = 0
     """The first dirty offset. Before this offset, each key has only one record."""
     horizon: int = 0
-    """The time in milliseconds at which all tombstones before `end` have expired, or 0 if there are none."""
+    """The `tombstone_time` at which all tombstones before `end` have expired, or 0 if there are none."""
+    skipped_ms: int = 0
+    """The sum of the gaps between terms. Delete horizons are stored in batches, where they cannot be shifted."""
+
+    def tombstone_time(self, now: int) -> int:
+        """Convert a log time to the clock of this partition's delete horizons. Both are in milliseconds."""
+        return now - self.skipped_ms
+
+
+class CompactionFailure(NamedTuple):
+    """When (log time in milliseconds) and why a replica could not compact a partition."""
+
+    time: int
+    reason: str
 
 
 class PartitionState(msgspec.Struct, frozen=True, array_like=True):
@@ -70,11 +84,14 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, segments=last, compacted=Compacted(), aborted=aborted)
 
     def encodable(self) -> "PartitionState":
-        """Return the state without the fields that legacy producers lack, since replicas compare the encoded bytes."""
+        """Return the state without unused fields that earlier releases lack, since replicas compare the bytes."""
+        state = self
+        if self.compacted is not None and not self.compacted.skipped_ms:
+            state = msgspec.structs.replace(state, compacted=(self.compacted.end, self.compacted.horizon))
         if not are_legacy(self.producers):
-            return self
+            return state
         producers = {id: (producer.epoch, producer.sent) for id, producer in self.producers.items()}
-        return msgspec.structs.replace(self, producers=producers)
+        return msgspec.structs.replace(state, producers=producers)
 
 
 class Partition:
@@ -104,6 +121,7 @@ class Partition:
         """The aborted transactions, in marker order. Readers share this list, so never remove items in place."""
         self.unreadable_before = 0
         """The end of this replica's last compaction if that pass kept a batch that it could not decode, or else 0."""
+        self.compaction_failure: CompactionFailure | None = None
         self._open: dict[int, int] = {}
         """The first offset of each open transaction, by producer id, in offset order."""
         self._folder = folder
@@ -114,6 +132,11 @@ class Partition:
     def size(self) -> int:
         """The total size of the segments in bytes."""
         return sum(segment.size for segment in self._segments)
+
+    @property
+    def written(self) -> int:
+        """The log time of the last append, or 0 if the partition is empty."""
+        return self._segments[-1].written if self._segments else 0
 
     @property
     def stable(self) -> int:
@@ -236,6 +259,16 @@ class Partition:
             segment.written += gap
             segment.begun += gap if segment.begun else 0
 
+    def delay_tombstones(self, gap: int) -> None:
+        """Exclude `gap` microseconds of log time from the age of the tombstones."""
+        if self.compacted is not None:
+            skipped_ms = self.compacted.skipped_ms + gap // 1000
+            self.compacted = msgspec.structs.replace(self.compacted, skipped_ms=skipped_ms)
+
+    def has_aging_tombstones(self, now: int) -> bool:
+        """Return whether a tombstone's delete horizon is after the log time `now` (milliseconds)."""
+        return self.compacted is not None and self.compacted.horizon > self.compacted.tombstone_time(now)
+
     def offset_after(self, count: int) -> int:
         """Return the offset that follows the oldest `count` segments."""
         return self._segments[count].base if count < len(self._segments) else self.end
@@ -266,47 +299,45 @@ class Partition:
         total = sum(segment.size for segment in complete)
         if not total:
             return 0
-        if 0 < self.compacted.horizon <= now:
+        if 0 < self.compacted.horizon <= self.compacted.tombstone_time(now):
             return 1
         at = bisect_right(self._segments, self.compacted.end, key=attrgetter("base"))
         return sum(segment.size for segment in complete[max(at - 1, 0) :]) / total
 
     def is_dirty_since(self, time: int) -> bool:
-        """Return whether the first uncompacted segment began at or before the timestamp `time` (milliseconds)."""
+        """Return whether the first uncompacted segment began at or before the log time `time` (milliseconds)."""
         assert self.compacted is not None, "the topic is not compacted"
         at = bisect_right(self._segments, self.compacted.end, key=attrgetter("base"))
         first = self._segments[max(at - 1, 0)]
-        # Estimate the first record's timestamp: the newest timestamp, minus how long the segment was active.
-        active_ms = (first.written - (first.begun or first.written)) // 1000
-        return first.max_timestamp_or_written - active_ms <= time
+        return (first.begun or first.written) <= time * 1000
 
     def compactable_segments(self, until: int | None = None) -> list[Segment]:
         """Return the segments that can be compacted: closed segments whose transactions have all ended.
 
         The last segment before an open transaction is excluded, because a consumer needs its last batch to reach
-        the last stable offset. The list also stops at the first segment with a timestamp after `until`
-        (milliseconds).
+        the last stable offset. The list also stops at the first segment that was written after the log time
+        `until` (milliseconds).
         """
         complete = self._stable_segments()[:-1]
         return (
             complete
             if until is None
-            else list(takewhile(lambda segment: segment.max_timestamp_or_written <= until, complete))
+            else list(takewhile(lambda segment: segment.written <= until * 1000, complete))
         )
 
     def build_merged_segment(self, old: Sequence[Segment], pieces: Iterable[bytes]) -> Segment:
         """Build a segment from `pieces` to replace the adjacent segments `old`. Safe to call from another thread."""
         segment = Segment(old[0].base, self._folder)
         segment.fill(pieces)
-        segment.written = max(source.written for source in old)
         segment.is_remnant = old[-1].is_remnant
         return segment
 
     def replace(self, old: Sequence[Segment], new: Sequence[Segment], compacted: Compacted) -> None:
         """Replace the oldest segments `old` with the compacted `new`, unless any of `old` was deleted meanwhile."""
+        assert self.compacted is not None, "the topic is not compacted"
         if self._segments[: len(old)] == old:
             self._segments[: len(old)] = new
-            self.compacted = compacted
+            self.compacted = msgspec.structs.replace(compacted, skipped_ms=self.compacted.skipped_ms)
             self.aborted = _ended_from(self.aborted, compacted.end)
 
     def capture(self) -> tuple[PartitionState, list[tuple[Segment, Extent]]]:

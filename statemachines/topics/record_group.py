@@ -5,7 +5,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
-from raftlog import CheckpointAt, Context, Machine, SharedFile, command, query
+from raftlog import CheckpointAt, Context, LogClock, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch, encode_marker
@@ -113,6 +113,11 @@ class RecordGroup(Machine):
         """Delete a partition's records before an offset (-1 for all), and return the new start offset."""
         return self._store.delete_records(topic, partition, before)
 
+    @query(errors=[TopicsError])
+    def may_delete_records(self, topic: str, partition: int) -> None:
+        """Reject Kafka's DeleteRecords for a topic that is only compacted. `delete_records` ignores the policy."""
+        self._store.check_deletion_policy(topic, partition)
+
     @query
     def read(self, parts: list[Part], most: int) -> list[Read]:
         """Read about `most` bytes in total from several partitions."""
@@ -167,6 +172,15 @@ class RecordGroup(Machine):
     # -- retention and compaction
 
     @query
+    def needs_stamp(self, now: int) -> bool:
+        """Return whether `stamp_log` is due: see `Topics.needs_stamp`."""
+        return self._store.needs_stamp(now)
+
+    @command
+    def stamp_log(self) -> None:
+        """Record the time in the log, so that idle time counts towards all ages. Needs feature level 10."""
+
+    @query
     def has_expired(self, now: int) -> bool:
         """Return whether `expire` would remove anything at the log time `now`."""
         return any(self._store.expired_segments(now))
@@ -187,7 +201,7 @@ class RecordGroup(Machine):
         return self._store.surplus(now)
 
     @query
-    def compact(self, now: int) -> str:
+    def compact(self, now: int | None = None) -> str:
         """Start or finish a pass like `Topics.compact`, but never both, so that another record group can follow."""
         return self._store.finish_compaction() if self._store.is_compacting else self._store.compact(now)
 
@@ -237,6 +251,9 @@ class RecordGroup(Machine):
 
     def remove_scratch_files(self) -> None:
         """Do nothing: each record file is deleted as soon as nothing refers to it."""
+
+    def attach_log_clock(self, clock: LogClock) -> None:
+        self._store.clock = clock
 
     def shift_times(self, gap: int) -> None:
         self._store.shift_times(gap)

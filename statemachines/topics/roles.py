@@ -19,6 +19,7 @@ _TOPIC_ARGUMENTS: Mapping[object, tuple[str, str]] = {
     **dict.fromkeys((Topics.create, Topics.extend, Topics.configure, Topics.delete), ("write", "name")),
     **dict.fromkeys((Topics.may_create, Topics.may_extend, Topics.may_configure), ("read", "name")),
     **dict.fromkeys((Topics.append, Topics.delete_records), ("write", "topic")),
+    **dict.fromkeys((Topics.may_delete_records, RecordGroup.may_delete_records), ("write", "topic")),
     Topics.delete_born: ("write", "name"),
     **dict.fromkeys((Topics.offset_since, Topics.latest, Topics.producers), ("read", "topic")),
     **dict.fromkeys((RecordGroup.append, RecordGroup.delete_records), ("write", "topic")),

@@ -70,11 +70,6 @@ class Segment:
         """The total size of the batches in bytes."""
         return self._content.size
 
-    @property
-    def max_timestamp_or_written(self) -> int:
-        """The highest timestamp in milliseconds, or the time of the last append if no batch has a timestamp."""
-        return self.max_timestamp if self.max_timestamp >= 0 else self.written // 1000
-
     def append(self, parts: Sequence[bytes | memoryview], batch: Batch) -> None:
         """Append a batch whose offset is already set. The bytes come in `parts` to save a copy.
 

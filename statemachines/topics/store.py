@@ -1,10 +1,10 @@
 """`TopicStore`, the topics and partitions of one Raft group."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
 
-from raftlog import Context
+from raftlog import Context, LogClock
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.compaction import CompactionProcess
@@ -19,6 +19,12 @@ _ERASES_LEVEL = 10
 """The feature level from which deleting records also erases their bytes in a partly deleted segment."""
 _REJECTS_NEGATIVE_LEVEL = 10
 """The feature level from which a negative partition is a declared error."""
+_DELAYS_TOMBSTONES_LEVEL = 10
+"""The feature level from which the gap between two terms does not count towards the age of tombstones."""
+_COMPACTION_BACKOFF_MS = 60_000
+_MIN_STAMP_MS, _MAX_STAMP_MS = 500, 60_000
+_STAMPS_PER_LIMIT = 20
+"""How often an idle log is stamped within an age limit. A new term loses the time since the last stamp."""
 
 
 class TopicStore:
@@ -32,7 +38,9 @@ class TopicStore:
         """The feature level as of the entry being applied."""
         self._has_catalog = has_catalog
         self._compacting: CompactionProcess | None = None
-        self._compaction_failure = ""
+        self.clock = LogClock()
+        self._shortest_limit: tuple[int, int | None] | None = None
+        """A log time, and the cached result of `_find_shortest_limit` at that time."""
 
     def topic(self, name: str) -> Topic:
         if name not in self.topics:
@@ -80,6 +88,14 @@ class TopicStore:
             for id, producer in log.producers().items()
         ]
 
+    def check_deletion_policy(self, topic: str, partition: int) -> None:
+        self.partition(topic, partition)
+        if self.topics[topic].is_only_compacted:
+            reason = (
+                f"{topic!r} is only compacted: to delete records, set its cleanup.policy to 'compact,delete'"
+            )
+            raise TopicsError(Code.POLICY_VIOLATION, reason)
+
     def delete_records(self, topic: str, partition: int, before: int) -> int:
         log = self.partition(topic, partition)
         if not -1 <= before <= log.end:
@@ -104,6 +120,15 @@ class TopicStore:
             for surplus in topic.expired_compacted(now)
         ]
 
+    def needs_stamp(self, now: int, other_limits: Iterable[int] = ()) -> bool:
+        """See `Topics.needs_stamp`. `other_limits` are the pending age limits outside this store, in milliseconds."""
+        if (idle_ms := (now - self.clock.log_time) // 1000) < _MIN_STAMP_MS:
+            return False
+        if self._shortest_limit is None or self._shortest_limit[0] != self.clock.log_time:
+            self._shortest_limit = self.clock.log_time, self._find_shortest_limit(other_limits)
+        limit = self._shortest_limit[1]
+        return limit is not None and idle_ms >= min(limit // _STAMPS_PER_LIMIT, _MAX_STAMP_MS)
+
     @property
     def is_compacting(self) -> bool:
         return self._compacting is not None
@@ -113,28 +138,25 @@ class TopicStore:
         if self._compacting is None or self._compacting.is_running:
             return ""
         ended, self._compacting = self._compacting, None
-        self._compaction_failure = ended.finish()
-        return self._compaction_failure
+        self._shortest_limit = None  # the pass may have set delete horizons
+        return ended.finish()
 
-    def compact(self, now: int) -> str:
+    def compact(self, now: int | None) -> str:
         """Finish a compaction pass, and start the next: see `Topics.compact`."""
         if (failure := self.finish_compaction()) or self.is_compacting:
             return failure
-        if due := [
-            (*dirty, topic) for topic in self.topics.values() for dirty in topic.dirty_partitions(now)
-        ]:
-            due.sort(key=itemgetter(0), reverse=True)
-            self._compacting = CompactionProcess(topic.compaction_job(part, now) for _, part, topic in due)
-        else:
-            self._compaction_failure = ""
+        time = self.clock.log_time // 1000 if now is None else now
+        if due := self._due_partitions(time):
+            self._compacting = CompactionProcess(topic.compaction_job(part, time) for topic, part in due)
         return ""
 
     def cleanup_failure(self) -> str:
         """Return why this replica keeps records that it should have removed, or an empty string."""
-        if self._compaction_failure:
-            return f"could not compact a partition: {self._compaction_failure}"
         for name, topic in self.topics.items():
+            dirty = {part for _, part in topic.dirty_partitions(self.clock.log_time // 1000)}
             for number, part in topic.partitions.items():
+                if (failure := part.compaction_failure) and part in dirty:
+                    return f"could not compact partition {number} of {name!r}: {failure.reason}"
                 if part.has_unerased_batch:
                     return (
                         f"partition {number} of {name!r} keeps deleted records in a batch that cannot be decoded: "
@@ -153,6 +175,8 @@ class TopicStore:
         for topic in self.topics.values():
             for part in topic.partitions.values():
                 part.shift_times(gap)
+                if self.level >= _DELAYS_TOMBSTONES_LEVEL:
+                    part.delay_tombstones(gap)
 
     def restore(self, head: snapshot.Head, fill: snapshot.Fill, numbers: dict[str, list[int]]) -> None:
         """Load a snapshot's topics. Partitions are numbered from 0 on, unless their topic is in `numbers`."""
@@ -161,6 +185,38 @@ class TopicStore:
             for number, state in zip(numbers.get(name) or range(len(states)), states, strict=True):
                 part = topic.partitions[number] = Partition(self.folder, 0)
                 part.restore(state, fill)
+
+    def _find_shortest_limit(self, other_limits: Iterable[int]) -> int | None:
+        """Return the shortest age limit that is pending, in milliseconds, or None if nothing has an age."""
+        limits = list(other_limits)
+        for topic in self.topics.values():
+            limits += topic.pending_limits(self.clock.log_time // 1000)
+            # Producers age too, and records may get a limit later.
+            if any(part.end for part in topic.partitions.values()):
+                limits.append(_MAX_STAMP_MS * _STAMPS_PER_LIMIT)
+        return min(limits, default=None)
+
+    def _due_partitions(self, now: int) -> list[tuple[Topic, Partition]]:
+        """Return the partitions for the next compaction pass, dirtiest first.
+
+        A pass ends at its first failure. So topics with a failure come last, and after them the failed partitions,
+        which take turns and share a backoff.
+        """
+        fresh: list[tuple[tuple[bool, float], Topic, Partition]] = []
+        failed: list[tuple[int, Topic, Partition]] = []
+        for topic in self.topics.values():
+            if not (dirty := topic.dirty_partitions(now)):
+                continue
+            has_failure = any(part.compaction_failure for _, part in dirty)
+            for ratio, part in dirty:
+                if part.compaction_failure is None:
+                    fresh.append(((has_failure, -ratio), topic, part))
+                else:
+                    failed.append((part.compaction_failure.time, topic, part))
+        due = [(topic, part) for _, topic, part in sorted(fresh, key=itemgetter(0))]
+        if all(now >= time + _COMPACTION_BACKOFF_MS for time, _, _ in failed):
+            due += [(topic, part) for _, topic, part in sorted(failed, key=itemgetter(0))]
+        return due
 
     def _plan_read(self, part: Part, *, committed: bool) -> ReadPlan:
         try:

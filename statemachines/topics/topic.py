@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from statemachines.topics.batch import Batch
-from statemachines.topics.compaction import CompactionJob, TombstoneClock
+from statemachines.topics.compaction import CompactionJob
 from statemachines.topics.partition import Compacted, Partition
 from statemachines.topics.settings import DEFAULTS, MIN_SEGMENT_BYTES, split_list
 
@@ -24,6 +24,11 @@ class Topic:
     def count(self) -> int:
         """The number of partitions in the home's catalog."""
         return len(self.logs or self.partitions)
+
+    @property
+    def is_only_compacted(self) -> bool:
+        """Whether the policy promises to keep the newest record of each key."""
+        return self._has_policy("compact") and not self._has_policy("delete")
 
     def end_transaction(self, partition: int, marker: bytes, log_time: int, *, commit: bool) -> None:
         """Append a transaction's encoded marker to a partition."""
@@ -90,11 +95,24 @@ class Topic:
         newest segment.
         """
         largest = 0 if self._has_policy("delete") else self.segment_bytes
-        clock = TombstoneClock(now, self.setting("delete.retention.ms"))
-        return CompactionJob(part, largest, clock, self._compacted_until(now))
+        retention_ms = self.setting("delete.retention.ms")
+        return CompactionJob(part, largest, now, retention_ms, self._compacted_until(now))
+
+    def pending_limits(self, now: int) -> Iterator[int]:
+        """Yield the age limits that some records have yet to reach at the log time `now`, all in milliseconds."""
+        if not (written := max((part.written for part in self.partitions.values()), default=0)):
+            return
+        limits = [self.segment_ms]
+        if self._has_policy("delete"):
+            limits.append(self.setting("retention.ms"))
+        if self._has_policy("compact"):
+            limits += self.setting("min.compaction.lag.ms"), self.setting("max.compaction.lag.ms")
+            if any(part.has_aging_tombstones(now) for part in self.partitions.values()):
+                yield self.setting("delete.retention.ms")
+        yield from (limit for limit in limits if limit > 0 and written // 1000 + limit >= now)
 
     def _compacted_until(self, now: int) -> int | None:
-        """Return the highest timestamp that `min.compaction.lag.ms` allows to compact, or None for no limit."""
+        """Return the latest append time that `min.compaction.lag.ms` allows to compact, or None for no limit."""
         return now - lag if (lag := self.setting("min.compaction.lag.ms")) else None
 
     def _expired(self, part: Partition, now: int) -> int:

@@ -15,7 +15,6 @@ from raftlog.machine.call_errors import CallError
 from raftlog.node import Node
 from raftlog.server.address import Address
 from raftlog.server.front_end.own_node import OwnNode
-from raftlog.testing.clock import EPOCH
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.server import SimServer
 from statemachines.topics import Topics
@@ -75,7 +74,7 @@ async def run_broker(network: SimNetwork, host: str, server: SimServer, faults: 
     while (node := server.node) is None or (home := home_on(node)) is None:  # noqa: ASYNC110 - no event
         await asyncio.sleep(0.05)
     own_node = _DisturbedNode(server, node, Address(host, _PORT), home, faults)
-    broker = SimBroker(FrontEnd(own_node, wall_ns=lambda: (EPOCH + network.loop.micros) * 1_000), node)
+    broker = SimBroker(FrontEnd(own_node), node)
     network.listen(_SERVICE, f"{host}:{_PORT}", broker)
     try:
         await broker.front_end.run()

@@ -13,14 +13,14 @@ from raftlog.util.worker import ParentProcess, Worker
 from statemachines.topics import compaction, store
 from statemachines.topics.compaction import CompactionJob
 from statemachines.topics.isolation import AbortedBatches
-from statemachines.topics.kafka import front_end
+from statemachines.topics.kafka import cleaner
 
 
 @contextmanager
 def simulated_cleanup() -> Iterator[None]:
     """Make brokers check retention every second, and compact without a child process."""
     with (
-        patch.object(front_end, "_EXPIRE_SECONDS", 1.0),
+        patch.object(cleaner, "_EXPIRE_SECONDS", 1.0),
         patch.object(store, "CompactionProcess", _InstantPass),
     ):
         yield

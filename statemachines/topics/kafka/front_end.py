@@ -5,13 +5,12 @@ registration, consumer and transaction timeouts, retention, compaction and links
 """
 
 import asyncio
-import time
 from collections.abc import Callable
-from contextlib import suppress
 
-from raftlog import CallError, OwnNode
+from raftlog import OwnNode
 from statemachines.topics.check_reporter import CheckReporter
 from statemachines.topics.kafka import unsupported_requests
+from statemachines.topics.kafka.cleaner import Cleaner
 from statemachines.topics.kafka.clock import loop_time
 from statemachines.topics.kafka.config_requests import ConfigRequests
 from statemachines.topics.kafka.connection import Connection, Handler, InvalidRequest
@@ -19,14 +18,12 @@ from statemachines.topics.kafka.group_requests import GroupRequests
 from statemachines.topics.kafka.metadata_requests import MetadataRequests
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.record_requests import RecordRequests
-from statemachines.topics.kafka.routing import Log, Routing
+from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_requests import TransactionAdmin, TransactionRequests
 from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.machine import Topics
-from statemachines.topics.record_group import RecordGroup
-from statemachines.topics.spread.locator import class_of
 from statemachines.topics.spread.monitor import RecordGroupMonitor
 
 _AWAY_SECONDS = 2.0
@@ -34,10 +31,6 @@ _AWAY_SECONDS = 2.0
 _ROUND_SECONDS, _ANNOUNCE_SECONDS = 0.5, 0.05
 """The interval of the maintenance loop: normally, and while this node's address is not yet announced."""
 _WATCH_SECONDS = 0.2
-_EXPIRE_SECONDS = 30.0
-_QUERY_SECONDS = 2.0
-_COMPACTION_BACKOFF_SECONDS = 60.0
-"""The backoff after a failed compaction."""
 
 
 class FrontEnd:
@@ -45,8 +38,8 @@ class FrontEnd:
 
     logs_clients_in = True
 
-    def __init__(self, node: OwnNode, *, wall_ns: Callable[[], int] = time.time_ns) -> None:
-        self._wall_ns = wall_ns
+    def __init__(self, node: OwnNode, *, wall_ns: Callable[[], int] | None = None) -> None:
+        """`wall_ns` is accepted for compatibility, and has no effect: all ages come from log time."""
         self._node = node
         self._routing = Routing(node)
         self._registration = BrokerRegistration(self._routing)
@@ -92,13 +85,8 @@ class FrontEnd:
             **unsupported_requests.HANDLERS,
         }
         self._records, self._notifier = records, notifier
-        self._compact_at = 0.0
-        self._compacted_log = 0
-        """The record group that is being compacted, or is next."""
         self._connections: set[Connection] = set()
         self._timeouts = CheckReporter(node, "topic_timeouts")
-        self._retention = CheckReporter(node, "topic_retention")
-        self._cleanup = CheckReporter(node, "topic_cleanup")
 
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
@@ -109,6 +97,7 @@ class FrontEnd:
             tasks.create_task(self._routing.courier.run())
             tasks.create_task(self._routing.leadership.run(self._notifier.notify))
             tasks.create_task(RecordGroupMonitor(self._node).run())
+            tasks.create_task(Cleaner(self._routing).run())
             await self._maintain()
 
     async def _disconnect_when_cut_off(self) -> None:
@@ -122,31 +111,25 @@ class FrontEnd:
             await asyncio.sleep(_WATCH_SECONDS)
 
     async def _maintain(self) -> None:
-        """Periodically register this broker, enforce timeouts, and run compaction and retention."""
-        expire_at = loop_time() + _EXPIRE_SECONDS
+        """Periodically register this broker, and enforce timeouts. A job that fails does not stop the other jobs."""
+        jobs = (
+            self._registration.withdraw_silent,
+            self._groups.expire_members,
+            self._transactions.enforce_timeouts,
+        )
         while True:
-            logs = (*self._routing.logs, *self._routing.local_record_logs) if self._node.is_local else ()
-            for reporter in (self._timeouts, self._retention, self._cleanup):
-                reporter.keep_only(logs)
             self._records.expire_report()
             if not self._node.is_local:  # this node is no broker, and only refers clients to the brokers
+                self._timeouts.keep_only(())
                 await self._transactions.enforce_timeouts()  # clears a former leader's warning
                 await asyncio.sleep(_WATCH_SECONDS if self._node.cluster else _ANNOUNCE_SECONDS)
                 continue
             is_announced = False
             with self._timeouts.attempt():
                 is_announced = await self._registration.announce()
-                await self._registration.withdraw_silent()
-                await self._groups.expire_members()
-                await self._transactions.enforce_timeouts()
-                await self._compact()
-            if loop_time() >= expire_at:
-                expire_at = loop_time() + _EXPIRE_SECONDS
-                for log in logs:
-                    with self._retention.attempt(log):
-                        await self._routing.leadership.while_leading(log, self._expire_records(log))
-                        async with asyncio.timeout(_QUERY_SECONDS):
-                            await self._report_cleanup(log)
+            for number, job in enumerate(jobs, 1):
+                with self._timeouts.attempt(number):
+                    await job()
             await asyncio.sleep(_ROUND_SECONDS if is_announced else _ANNOUNCE_SECONDS)
 
     def handlers(self, end: Callable[[], None]) -> dict[str, Handler]:
@@ -169,39 +152,6 @@ class FrontEnd:
         finally:
             self._connections.remove(connection)
             await connection.close()
-
-    async def _expire_records(self, log: Log) -> None:
-        machine = class_of(log)
-        if await self._routing.leads(log) and (now := self._node.log_time(log)) is not None:
-            if await self._node.call(log, machine.has_expired, now):
-                await self._node.call(log, machine.expire)
-            surplus = await self._node.call(log, machine.surplus, now)
-            await asyncio.gather(
-                *(self._node.call(log, machine.delete_records, *expired) for expired in surplus)
-            )
-
-    async def _compact(self) -> None:
-        """Start or finish a compaction pass in the home and in one record group. Every node compacts its replicas."""
-        if loop_time() < self._compact_at:
-            return
-        await self._compact_in(self._routing.topic_list)
-        # Each pass is a process, so record groups take turns.
-        if logs := self._routing.local_record_logs:
-            log = next((log for log in logs if log >= self._compacted_log), logs[0])
-            self._compacted_log = log + 1
-            with suppress(CallError, TimeoutError):
-                async with asyncio.timeout(_ROUND_SECONDS):
-                    await self._compact_in(log)
-                    if await self._node.call(log, RecordGroup.is_compacting):
-                        self._compacted_log = log
-
-    async def _compact_in(self, log: Log) -> None:
-        if await self._node.call(log, class_of(log).compact, self._wall_ns() // 1_000_000):
-            self._compact_at = loop_time() + _COMPACTION_BACKOFF_SECONDS
-            await self._report_cleanup(log)
-
-    async def _report_cleanup(self, log: Log) -> None:
-        self._cleanup.set_cause(await self._node.call(log, class_of(log).cleanup_failure), log)
 
 
 class BrokerRegistration:

@@ -29,6 +29,7 @@ from statemachines.topics.transactions import Claim, TopicPartition
 
 _ADDING_VERSION = 12
 """The first version of Produce that adds its partitions to the transaction (KIP-890)."""
+_TIMED_OUT = "the batch was not committed within the request's timeout, and may still be appended"
 _KEY_CHECK_CACHE_SECONDS = 1.0
 _END, _START, _LATEST, _LOCAL_START = -1, -2, -3, -4
 """The special timestamps of ListOffsets: latest, earliest, max timestamp, and earliest local."""
@@ -63,17 +64,26 @@ class RecordRequests:
         """Handle Produce: append each batch, and respond once all batches are committed.
 
         Batches enter the log in the order in which their requests start. `in_order` is the connection's lock.
+        A batch that is not committed within the request's timeout gets `REQUEST_TIMED_OUT`, and may still be appended.
         """
         parts = [(topic["name"], part) for topic in request["topics"] for part in topic["partitions"]]
+        timeout_ms = request.get("timeout_ms", 0)
+        deadline = loop_time() + timeout_ms / 1000 if timeout_ms > 0 and request["acks"] else None
         try:
-            if self._node.attached_groups:
-                # Waiting for the home must not hold up other connections.
-                async with in_order:
-                    await self._route(request, parts)
-                    await self._propose(parts)
-            else:
-                await self._propose(parts)
-            return await by_partition(request["topics"], self._appended)
+            try:
+                async with asyncio.timeout_at(deadline):
+                    if self._node.attached_groups:
+                        # Waiting for the home must not hold up other connections.
+                        async with in_order:
+                            await self._route(request, parts)
+                            await self._propose(parts)
+                    else:
+                        await self._propose(parts)
+            except TimeoutError:
+                for _, part in parts:
+                    part["offset"] = _reject(Code.REQUEST_TIMED_OUT, _TIMED_OUT)
+            appended = partial(self._appended, deadline)
+            return await by_partition(request["topics"], appended, failed=Code.NOT_ENOUGH_REPLICAS)
         except BaseException:  # the connection ends, and Python would warn of each unawaited result
             for _, part in parts:
                 if "offset" in part:
@@ -144,9 +154,12 @@ class RecordRequests:
             return _reject(Code.INVALID_RECORD, f"{topic!r} is compacted, so each record needs a key")
         return self._node.call(log, class_of(log).append, topic, partition, batch)
 
-    async def _appended(self, topic: str, part: Message) -> Message:
+    async def _appended(self, deadline: float | None, topic: str, part: Message) -> Message:
         try:
-            offset = await self._routing.leadership.while_leading(part.get("log", HOME), part["offset"])
+            async with asyncio.timeout_at(deadline):
+                offset = await self._routing.leadership.while_leading(part.get("log", HOME), part["offset"])
+        except TimeoutError:
+            raise TopicsError(Code.REQUEST_TIMED_OUT, _TIMED_OUT) from None
         except TopicsError as error:
             if error.code == Code.NOT_LEADER_OR_FOLLOWER:
                 self._routing.locator.forget(topic)
@@ -244,7 +257,10 @@ class RecordRequests:
             log = await self._routing.require_leader(topic, part["partition"])
             if log not in caught_up:  # one read index serves the whole request
                 caught_up[log] = asyncio.create_task(self._routing.catch_up(log))
-            await caught_up[log]
+            try:
+                await caught_up[log]
+            except TopicsError as error:  # not every client retries a timeout here
+                raise TopicsError(Code.NOT_LEADER_OR_FOLLOWER, error.reason) from None
             return await self._find_offset(log, topic, part, committed=request["isolation"])
 
         return await by_partition_concurrently(request["topics"], find)
@@ -270,10 +286,11 @@ class RecordRequests:
         return {"offset": offset_and_time[0], "time": max(-(1 << 63), min(offset_and_time[1], (1 << 63) - 1))}
 
     async def delete(self, request: Message) -> Message:
-        """Handle DeleteRecords: delete each partition's records before an offset."""
+        """Handle DeleteRecords: delete each partition's records before an offset, if the topic's policy allows."""
 
         async def delete(topic: str, part: Message) -> Message:
             log = await self._routing.require_leader(topic, part["partition"])
+            await self._node.call(log, class_of(log).may_delete_records, topic, part["partition"])
             call = self._node.call(
                 log, class_of(log).delete_records, topic, part["partition"], part["offset"]
             )

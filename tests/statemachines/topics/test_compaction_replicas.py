@@ -2,6 +2,7 @@
 
 import pytest
 
+from jepsen_like.sim.node.topic_cleanup import simulated_cleanup
 from raftlog import Context
 from raftlog.machine.applying.state_parts import digest_of_state
 from statemachines.topics import Topics, compaction
@@ -147,10 +148,13 @@ def test_a_failed_compaction_changes_nothing_and_is_reported(topics, monkeypatch
     topics.compact(0)
     topics._store._compacting._thread.join()
     assert topics.compact(0) == "install cramjam"
-    assert topics.cleanup_failure() == "could not compact a partition: install cramjam"
+    assert topics.cleanup_failure() == "could not compact partition 0 of 't': install cramjam"
     assert read(topics) == before
     monkeypatch.undo()
-    compact(topics)
+    compact(topics, 59_999)
+    assert read(topics) == before, "the retry waits for a minute"
+    compact(topics, 60_000)
+    assert not topics.cleanup_failure()
     assert len(read(topics)) < len(before)
 
 
@@ -243,3 +247,48 @@ def test_records_without_timestamps_wait_for_the_compaction_lag():
         topics.append(Context(log_time=log_time), "t", 0, keyed((b"key", b"value"), times=[-1]))
     assert not topics._topics["t"].dirty_partitions(HOUR // 1000 + 999)
     assert topics._topics["t"].dirty_partitions(HOUR // 1000 + 1000)
+
+
+def with_tombstone(topics, name, time=0, **settings):
+    topics.create(Context(), name, 1, {**SMALL, "segment.ms": "1", **settings})
+    for log_time in (1, HOUR):
+        data = keyed((b"key", b"value"), (b"key", None), times=[time, time])
+        topics.append(Context(log_time=log_time), name, 0, data)
+    return topics
+
+
+@pytest.mark.parametrize("time", [-(2**63), -1, 2**63 - 1])
+def test_extreme_retention_and_timestamps_keep_the_tombstone(time):
+    topics = with_tombstone(Topics(), "t", time, **{"delete.retention.ms": str(2**63 - 1)})
+    with simulated_cleanup():
+        assert [topics.compact(now) for now in (HOUR, HOUR, 1000 * HOUR, 1000 * HOUR)] == [""] * 4
+    assert read(topics)[0] == (1, time, b"key", True)
+
+
+@pytest.mark.medium
+def test_a_partition_that_fails_blocks_no_other():
+    def pieces(extent):
+        raise OSError("bad sector")
+
+    topics = with_tombstone(with_tombstone(Topics(), "damaged"), "t")
+    topics._topics["damaged"].partitions[0].compactable_segments()[0].pieces = pieces
+    topics.compact(0)
+    topics._store._compacting._thread.join()
+    assert topics.compact(0) == "bad sector"
+    compact(topics)
+    assert len(read(topics)) == 3
+    assert topics.cleanup_failure() == "could not compact partition 0 of 'damaged': bad sector"
+
+
+def test_a_gap_during_a_pass_ages_nothing_even_after_a_restart():
+    limits = {"cleanup.policy": "compact,delete", "retention.ms": "9000", "delete.retention.ms": "9000"}
+    topics, restored = with_tombstone(Topics(), "t", **limits), Topics()
+    with simulated_cleanup():
+        topics.compact(0)
+        topics.shift_times(HOUR)
+        topics.compact(HOUR // 1000)
+    restored.restore(topics.write(topics.capture()), Topics.version)
+    assert len(read(restored)) == 3
+    assert not restored.surplus(HOUR)
+    assert not restored._topics["t"].dirty_partitions(HOUR // 1000 + 8999)
+    assert restored._topics["t"].dirty_partitions(HOUR // 1000 + 9000)

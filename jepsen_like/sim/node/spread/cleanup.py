@@ -20,6 +20,7 @@ from raftlog.core.ids import Micros
 from statemachines.topics.errors import Code
 
 _RETENTION: Micros = 1_000_000
+_COMPACTION_LAG: Micros = 500_000
 
 
 class _CleanedTopic(FeatureWorkload):
@@ -152,17 +153,19 @@ class Retention(_CleanedTopic):
 
 
 class Compaction(_CleanedTopic):
-    """A record disappears only if a later record has its key."""
+    """A record disappears only if a later record has its key, and only after the compaction lag."""
 
     topic, oracle, evidence = COMPACTED_TOPIC, "F4", "event/records-compacted"
     settings: ClassVar[Mapping[str, object]] = {
         "cleanup.policy": "compact",
         "segment.ms": 1,
         "min.cleanable.dirty.ratio": 0,
+        "min.compaction.lag.ms": _COMPACTION_LAG // 1_000,
     }
 
     def _may_remove(self, offset: int, start: int, world: World) -> bool:
-        return self._keys[offset] in self._keys[offset + 1 :]
+        is_old = world.loop.micros >= self._sent_at[offset] + world.plan.shortest(_COMPACTION_LAG)
+        return is_old and self._keys[offset] in self._keys[offset + 1 :]
 
     def _must_remove(self, offset: int) -> bool:
         # The newest segment is never compacted. It has two records if a change of leader came between them.

@@ -6,20 +6,27 @@ from random import Random
 
 import pytest
 
-from raftlog import Context
+from raftlog import CallFailed, Context
+from raftlog.machine.result import Refusal
 from statemachines.topics import Topics
 from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
 from statemachines.topics.compression import MAX_BYTES, compress, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.config_requests import topic_settings
+from statemachines.topics.kafka.notifier import ChangeNotifier
+from statemachines.topics.kafka.record_requests import RecordRequests
+from statemachines.topics.kafka.responses import response_of
 from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
+from statemachines.topics.kafka.transaction_requests import TransactionAdmin
 from statemachines.topics.records import prepare_batch
+from tests.raftlog.server.services.test_gateway import own_node_at
 from tests.statemachines.topics.kafka.test_fetch_sessions import FETCH, Node
 from tests.statemachines.topics.machines import new_topics
 from tests.statemachines.topics.raw_client import through_wire
 from tests.statemachines.topics.record_batches import batch, keyed, read_records
+from tests.support.cluster import cluster_test, leader_of
 
 
 class Waited(Exception):
@@ -247,3 +254,51 @@ async def test_a_produce_that_fails_halfway_leaves_no_result_unawaited(monkeypat
             node.records.producer_handler(), *({"partition": at, "records": batch(b"v")} for at in (0, 1))
         )
     assert inspect.getcoroutinestate(submitted[0]) == inspect.CORO_CLOSED
+
+
+@pytest.mark.parametrize("policy", ["compact", "compact,delete", "delete", ""])
+async def test_delete_records_spares_a_topic_that_is_only_compacted(policy):
+    node = Leader()
+    node.topics.configure("t", {"cleanup.policy": policy})
+    await node.produce(keyed((b"k", b"v")))
+    (answer,) = await node.ask(node.records.delete, {"partition": 0, "offset": -1})
+    expected = (Code.POLICY_VIOLATION, True) if policy == "compact" else (None, False)
+    assert (answer.get("error"), any(node.topics.sizes()["t"])) == expected
+
+
+async def test_a_rejected_call_gets_a_code_that_belongs_to_the_request():
+    async def reject(group, method, *args):
+        if method is Topics.topics:
+            return []
+        raise CallFailed(method.name, Refusal("there is no majority"))
+
+    node = Leader()
+    node.call = reject
+    assert await node.produce(batch(b"v")) == Code.NOT_ENOUGH_REPLICAS
+    answers = [
+        *await node.ask(node.records.list_offsets, {"partition": 0, "time": -1}, isolation=0),
+        *await node.ask(node.records.delete, {"partition": 0, "offset": -1}),
+        *await node.ask(TransactionAdmin(Routing(node)).describe_producers, 0),
+    ]
+    assert [answer["error"] for answer in answers] == [Code.NOT_LEADER_OR_FOLLOWER] * 3
+    assert (await response_of(reject(0, Topics.create)))["error"] == Code.REQUEST_TIMED_OUT
+
+
+@cluster_test(machine=Topics)
+async def test_produce_responds_at_its_timeout(world):
+    async def produce(timeout_ms):
+        parts = [{"partition": at, "records": batch(b"v")} for at in (0, 1)]
+        answer = await handle(
+            {"acks": -1, "timeout_ms": timeout_ms, "topics": [{"name": "t", "partitions": parts}]}
+        )
+        return [part.get("error") for part in answer["topics"][0]["partitions"]]
+
+    node = own_node_at(world, leader_of(world), 0)
+    handle = RecordRequests(Routing(node), ChangeNotifier()).producer_handler()
+    await node.call(0, Topics.create, "t", 2, {})
+    for host in world.hosts:
+        host.disk._latency = lambda operation, size: 0.2 * (operation == "sync")
+    began = world.loop.time()
+    assert await produce(50) == [Code.REQUEST_TIMED_OUT] * 2
+    assert world.loop.time() - began == pytest.approx(0.05, abs=0.01)
+    assert await produce(30_000) == [None, None]
