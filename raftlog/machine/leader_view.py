@@ -90,7 +90,7 @@ class LeaderView:
         self.admission_of: Callable[[bytes], CommandAdmission | None] | None = None
         """Returns what a new command must wait for, if anything. Needs `on_change`. May run while a command runs."""
         self.dry_run_of: Callable[[bytes], bytes | None] | None = None
-        """Returns a query to run before a new command, if any. A result with a body replaces the command."""
+        """Returns a query to run before a new command, if any. An OK body replaces the command; FAILED rejects it."""
         self.expects_commands: Callable[[], bool] = lambda: False
         """Returns whether more commands are about to arrive, so that the queued commands should wait for them."""
 

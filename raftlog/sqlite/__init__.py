@@ -11,6 +11,7 @@
 - `deterministic_functions`, `orm_functions`, `program_functions`, `datetime_functions`, `regexp`: SQL functions that
   return the same value on all replicas. `user_functions`: the functions that a class adds.
 - `query_watch`: stops a query whose caller has left, or whose temporary files grow too large.
+- `disk_space`: decides whether the changes of a dry run would fit on the disk.
 - `recent_commits`: the transactions that were applied last.
 - `table_copies`: recognizes the copy that a migration tool fills before it drops a table.
 - `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.

@@ -36,6 +36,8 @@ class Activity:
         """The open dry run. It is rolled back before anything else uses the database."""
         self.is_light_trial = False
         """Whether a dry run is open that has only read and changed rows, with few steps."""
+        self.is_trying_command = False
+        """Whether the running command is the leader's dry run, which is rolled back."""
         self.may_continue_in_thread = False
         """Whether the running query may restart in a background thread."""
         self.watch: QueryWatch | None = None

@@ -188,6 +188,8 @@ class RuledConnection:
                 f"stopped after adding {self.limits.max_bytes:,} bytes to the database: do less at once"
                 + self._limit_advice("max_growth")
             )
+        if code == sqlite3.SQLITE_FULL and self.activity.watch:  # never a command that is being applied
+            return self.activity.watch.on_disk_full()
         # A corrupt virtual table is no fault of the node's: someone wrote to the tables behind it.
         if code & 0xFF in _NODE_FAILURES and code != sqlite3.SQLITE_CORRUPT_VTAB:
             return LocalFailure(f"the scratch file of the database failed: {error}")

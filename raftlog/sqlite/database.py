@@ -6,6 +6,7 @@ the parts before it: `RuledConnection`, `Schema`, `ForeignKeys`, `Statements`, `
 
 import os
 import sqlite3
+import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing
@@ -32,6 +33,7 @@ from raftlog.sqlite.database_file import (
     remove_database,
     scratch_file,
 )
+from raftlog.sqlite.disk_space import DiskSpace
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES, QueryWatch
 from raftlog.sqlite.recent_commits import RecentCommits
@@ -124,7 +126,8 @@ class Database:
         self._schema: Final = Schema(self._connection)
         self._foreign_keys: Final = ForeignKeys(self._connection, self._schema)
         self._statements: Final = Statements(self._connection, self._schema, self._foreign_keys)
-        self._trials: Final = Trials(self._connection, self._schema, self._statements)
+        self._space: Final = DiskSpace(self._connection)
+        self._trials: Final = Trials(self._connection, self._schema, self._statements, self._space)
         self._checkpoints: Final = _AutoCheckpoints(self._connection)
         self._transactions: Final = Transactions(
             self._connection,
@@ -132,6 +135,7 @@ class Database:
             self._statements,
             self._foreign_keys,
             self._trials,
+            self._space,
             # An in-memory database uses a fixed seed, so that simulations repeat.
             random=Random(os.urandom(16) if folder or pinned else 0),
             after_commit=self._checkpoints.resume_if_unpinned,
@@ -437,18 +441,32 @@ class Database:
         """Run `work` as part of an open dry run, and return its result.
 
         Raises:
-            TooMuchTemporaryData: with `limits_files`, the temporary files grew too large. The dry run has ended.
+            TooMuchTemporaryData: with `limits_files`, the temporary files grew too large, or the changes do not fit
+                on the disk. The dry run has ended.
         """
-        connection, watch = self._connection, None
-        if limits_files and connection.file is not None:
-            # A schema change raises the factor while its statement runs.
-            watch = QueryWatch(
-                connection.raw,
-                connection.file,
-                lambda: self.max_query_temp_bytes * connection.limits.step_factor,
-                None,
-            )
-        return self._trials.run(trial, work, watch)
+        is_watched = limits_files and self._connection.file is not None
+        return self._trials.run(
+            trial, work, self._watch_write(self.max_query_temp_bytes) if is_watched else None
+        )
+
+    def _try_command(
+        self, command: bytes, work: Callable[[Context], bool], context: Context, *, limits_files: bool
+    ) -> None:
+        """Commit all earlier commands, and call `Transactions.try_command`."""
+        self.finish_commands()
+        max_bytes = self.max_query_temp_bytes if limits_files else sys.maxsize
+        self._transactions.try_command(command, work, context, partial(self._watch_write, max_bytes))
+
+    def _watch_write(self, max_bytes: int) -> QueryWatch:
+        connection = self._connection
+        # A schema change raises the factor while its statement runs.
+        return QueryWatch(
+            connection.raw,
+            connection.file,
+            lambda: max_bytes * connection.limits.step_factor,
+            None,
+            is_write=True,
+        )
 
     def is_on_trial(self, trial: Trial | None) -> bool:
         """Return whether a dry run is still open, with all of its changes in place."""
@@ -470,8 +488,8 @@ class Database:
 
     @property
     def is_running_long_trial(self) -> bool:
-        """Whether a statement of a dry run with raised limits is running. Thread-safe."""
-        return (
+        """Whether a command's dry run, or a statement of a dry run with raised limits, is running. Thread-safe."""
+        return self._activity.is_trying_command or (
             (trial := self._activity.trial) is not None
             and self._activity.in_command
             and (trial.is_long or self._connection.limits.step_factor > 1)

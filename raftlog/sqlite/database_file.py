@@ -61,6 +61,11 @@ def scratch_file(folder: Path) -> Iterator[Path]:
         raise
 
 
+def is_disk_full(failure: LocalFailure) -> bool:
+    """Return whether SQLite has failed for lack of disk space."""
+    return getattr(failure.__cause__, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
+
+
 def keep_temporary_files_in(folder: Path, connection: sqlite3.Connection) -> None:
     """Make SQLite put this process's temporary files into `folder`, because `/tmp` may be small or full.
 

@@ -20,7 +20,7 @@ class TooMuchGrowth(sqlite3.OperationalError):
 
 
 class TooMuchTemporaryData(sqlite3.OperationalError):
-    """The temporary files of a query exceeded its state machine's limit, or would have filled the disk."""
+    """The temporary files of a query exceeded its state machine's limit, or a query or dry run lacks disk space."""
 
 
 class WholeUndone(sqlite3.OperationalError):

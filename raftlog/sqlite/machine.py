@@ -9,6 +9,7 @@ import functools
 import sqlite3
 import struct
 import sys
+import weakref
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -17,21 +18,22 @@ from typing import Any, ClassVar
 import xxhash
 
 from raftlog.core.versions import PROGRAM_FUNCTIONS
+from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
 from raftlog.machine.method import CommandMethod
 from raftlog.machine.protocols import Detail
-from raftlog.machine.result import Kind, Result
+from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import AnswerBeside, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, _declared_error, _state_hints, machine_methods
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL
 from raftlog.sqlite.command_limits import MAX_GROWTH
 from raftlog.sqlite.database import Database
-from raftlog.sqlite.database_file import DatabaseView
-from raftlog.sqlite.errors import NeedsThread
-from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES
+from raftlog.sqlite.database_file import DatabaseView, is_disk_full
+from raftlog.sqlite.errors import NeedsThread, TooMuchTemporaryData
+from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES, NO_SPACE_FOR_WRITE
 from raftlog.sqlite.slow_statements import SlowStatement
 from raftlog.sqlite.user_functions import SqlFunction
 
@@ -40,6 +42,11 @@ _INNER_INDEX, _INNER_TABLE, _INDEX, _TABLE = 2, 5, 10, 13
 _TREE = (_INNER_INDEX, _INNER_TABLE, _INDEX, _TABLE)
 _COUNT = struct.Struct(">H")
 _PAGE = struct.Struct(">I")
+
+_NO_SPACE_RETRY = 1_000_000
+"""Microseconds after which a client may repeat a request for which the disk had no space."""
+_DRY_RUN_INDEX = 1 << 46
+"""A log index that no command has, so that the ids of a dry run collide with no stored id."""
 
 _OWN_ATTRIBUTES = frozenset(("_folder", "_database", "_leader_view"))
 
@@ -106,6 +113,9 @@ class SqlMachine(Machine):
     same_releases: ClassVar[Sequence[str]] = ("SQLite",)
     """Libraries whose version must match on all nodes: row order and error messages vary between SQLite versions."""
 
+    _DRY_RUN_PREFIX: ClassVar[bytes] = b"\xc1"
+    """Turns a command into the query for its dry run. No MessagePack value begins with this byte."""
+
     _folder: Path | None = None
     _database: Database | None = None
     _leader_view: LeaderView | None = None
@@ -163,6 +173,7 @@ class SqlMachine(Machine):
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command atomically, rolling it back if it raises or returns an error."""
+        self.db._space.release(command)
         try:
             run = functools.partial(super().apply, command)
             return self.db.command(run, context, _should_roll_back, size=len(command))
@@ -187,6 +198,19 @@ class SqlMachine(Machine):
         Raises:
             AnswerBeside: the query took more than about ten milliseconds, and must restart in a background thread.
         """
+        if query.startswith(self._DRY_RUN_PREFIX):
+            command = query.removeprefix(self._DRY_RUN_PREFIX)
+            reason = self._why_too_large(command)
+            return self._rejection_of(command, reason) if reason else Result(Kind.OK)
+        try:
+            return self._run_read_only(query)
+        except LocalFailure as failure:
+            if not is_disk_full(failure):
+                raise
+            reason = "this node's disk is full: free some space, or ask another node"
+            return refusal(Kind.FAILED, reason, retry_after=_NO_SPACE_RETRY)
+
+    def _run_read_only(self, query: bytes) -> Result:
         db = self.db
         try:
             # A query on the main connection would roll back the writers' dry run.
@@ -227,6 +251,43 @@ class SqlMachine(Machine):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         self._leader_view = view
+        reference = weakref.ref(self)  # a cycle would keep the file of a replaced state
+
+        def dry_run_of(command: bytes) -> bytes | None:
+            machine = reference()
+            if machine is None or not machine._needs_dry_run(command):
+                return None
+            return machine._DRY_RUN_PREFIX + command
+
+        view.dry_run_of = dry_run_of
+
+    def _needs_dry_run(self, command: bytes) -> bool:
+        """Return whether the leader tries a command before it enters the log. May run while a command runs."""
+        return self._database is not None and self._database._space.is_scarce
+
+    def _why_too_large(self, command: bytes, *, limits_files: bool = False) -> str:
+        """Try a command and roll it back. Return the reason to reject the command, or ""."""
+
+        def succeeds(context: Context) -> bool:
+            return not _should_roll_back(Machine.apply(self, command, context))
+
+        context = self.db.context
+        context.index, context.version = _DRY_RUN_INDEX, self.version
+        try:
+            self.db._try_command(command, succeeds, context, limits_files=limits_files)
+        except TooMuchTemporaryData as error:
+            return str(error)
+        except LocalFailure as failure:
+            if not is_disk_full(failure):
+                raise
+            return NO_SPACE_FOR_WRITE
+        except Exception:  # noqa: BLE001 - the command itself reports any other error
+            return ""
+        return ""
+
+    def _rejection_of(self, command: bytes, reason: str) -> Result:
+        """Return the result of a dry run that has failed, as `LeaderView.dry_run_of` describes it."""
+        return refusal(Kind.FAILED, reason, retry_after=_NO_SPACE_RETRY)
 
     def is_long_query_running(self) -> bool:
         return self._database is not None and self._database.is_running_long_trial

@@ -20,8 +20,17 @@ from raftlog.sqlite.errors import TooMuchTemporaryData
 
 MAX_TEMPORARY_BYTES: Final = 4 << 30
 """The default of `SqlMachine.max_query_temp_bytes`."""
-_RESERVED_BYTES = 1 << 30
-"""The disk space that queries leave free. A small disk reserves a quarter of its size."""
+NO_SPACE_FOR_WRITE: Final = (
+    "database or disk is full: the node's disk has too little space for this write; free some space, or write "
+    "less at once"
+)
+_ADVICE = "use an index, or sort fewer rows and columns"
+_NO_SPACE_FOR_QUERY = (
+    f"stopped because the node's disk has too little space for the query's temporary files: {_ADVICE}"
+)
+_RESERVED_PART = 16
+"""A query leaves one part in this many of the free space, so that commands can be applied until the next poll."""
+_MAX_RESERVED_BYTES = 256 << 20
 _SMALL_BYTES = 4 << 20
 """The size of temporary files that a query may have even on a nearly full disk."""
 _POLL_SECONDS = 0.02
@@ -44,10 +53,13 @@ class QueryWatch:
         file: Path | None,
         max_bytes: Callable[[], int],
         is_wanted: Callable[[], bool] | None,
+        *,
+        is_write: bool = False,
     ) -> None:
         """`file` is the database, next to which SQLite creates the temporary files."""
         self._connection = connection
         self._file = file
+        self._is_write = is_write
         self._max_bytes = max_bytes
         self._is_wanted = is_wanted
         self._thread = threading.current_thread()
@@ -72,6 +84,11 @@ class QueryWatch:
             return QueryCancelled()
         return TooMuchTemporaryData(self._excess) if self._excess else None
 
+    def on_disk_full(self) -> BaseException:
+        """Stop the query, which has filled the disk between two polls, and return the exception to raise."""
+        self._excess = NO_SPACE_FOR_WRITE if self._is_write else _NO_SPACE_FOR_QUERY
+        return TooMuchTemporaryData(self._excess)
+
     @contextmanager
     def paused(self) -> Iterator[None]:
         """Protect internal writes in the block from an interrupt, which would roll back the open transaction."""
@@ -87,7 +104,8 @@ class QueryWatch:
         elif self._file is not None and not self._excess:
             with suppress(OSError):  # the folder is gone, or the process has no file descriptor to spare
                 self._files = self._files or _TemporaryFiles(self._file.parent, self._thread.native_id)
-                self._excess = self._files.why_too_large(self._max_bytes())
+                if excess := self._files.why_too_large(self._max_bytes(), is_write=self._is_write):
+                    self._excess = excess
         if self._is_cancelled or self._excess:
             with self._lock, suppress(sqlite3.ProgrammingError):  # the connection is closed
                 if not self._has_ended:
@@ -110,10 +128,13 @@ class _TemporaryFiles:
         self._rewritten = 0
         """The written bytes that are known to take no space."""
 
-    def why_too_large(self, max_bytes: int) -> str:
+    def why_too_large(self, max_bytes: int, *, is_write: bool) -> str:
         """Return the error message for a query that must stop, or ""."""
         disk = shutil.disk_usage(self._folder)
-        is_disk_low = disk.free < min(_RESERVED_BYTES, disk.total // 4)
+        reserved = min(self._free_at_start // _RESERVED_PART, _MAX_RESERVED_BYTES)
+        is_disk_low = disk.free < max(reserved, _SMALL_BYTES)
+        if is_write and is_disk_low and self._free_at_start - disk.free > _SMALL_BYTES:  # the WAL counts too
+            return NO_SPACE_FOR_WRITE
         limit = min(max_bytes, _SMALL_BYTES) if is_disk_low else max_bytes
         if self._written_at_start is None or (written := self._written_bytes()) is None:
             size = self._free_at_start - disk.free
@@ -124,11 +145,10 @@ class _TemporaryFiles:
             size -= rewritten
         if size <= limit:
             return ""
-        advice = "use an index, or sort fewer rows and columns"
         if is_disk_low:
-            return f"stopped because the node's disk has too little space for the query's temporary files: {advice}"
+            return _NO_SPACE_FOR_QUERY
         return (
-            f"stopped after {max_bytes:,} bytes of temporary files: {advice}; to raise the limit, set "
+            f"stopped after {max_bytes:,} bytes of temporary files: {_ADVICE}; to raise the limit, set "
             "max_query_temp_bytes in your class"
         )
 

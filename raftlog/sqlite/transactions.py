@@ -10,10 +10,12 @@ from typing import Final, NamedTuple, TypeVar
 
 from raftlog.core.ids import Micros
 from raftlog.core.versions import RELOADS_VIEWS
+from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
 from raftlog.sqlite.command_limits import UNLIMITED_PAGES
 from raftlog.sqlite.connection import RuledConnection
+from raftlog.sqlite.disk_space import DiskSpace
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable, WholeUndone
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.query_watch import QueryWatch
@@ -58,6 +60,7 @@ class Transactions:
         statements: Statements,
         foreign_keys: ForeignKeys,
         trials: Trials,
+        space: DiskSpace,
         *,
         random: Random,
         after_commit: Callable[[], object],
@@ -69,6 +72,7 @@ class Transactions:
         self._statements: Final = statements
         self._foreign_keys: Final = foreign_keys
         self._trials: Final = trials
+        self._space: Final = space
         self._after_commit: Final = after_commit
         self._random: Final = random
         """Seeds the random numbers of queries."""
@@ -118,6 +122,58 @@ class Transactions:
         finally:
             self._activity.in_command = False
             self._foreign_keys.end_command()
+
+    def try_command(
+        self,
+        command: bytes,
+        work: Callable[[Context], bool],
+        context: Context,
+        new_watch: Callable[[], QueryWatch],
+    ) -> None:
+        """Run `work` exactly as a command, and roll it back. `work` returns whether the command would be committed.
+
+        Raises:
+            TooMuchTemporaryData: the watch has stopped the command, or its commit would not fit on the disk.
+        """
+
+        def watched(context: Context) -> None:
+            tables = self._schema.table_names() if self._foreign_keys.are_suspended else set()
+            watch = activity.watch = new_watch()
+            try:
+                watch.begin()
+                succeeds = work(context)
+            finally:
+                activity.watch = None
+                watch.end()
+                self._statements.close_cursors()
+                if stop := watch.error():  # `work` may have caught the error
+                    activity.require_own_transaction()  # where the limits are exact
+                    raise stop
+            if succeeds and self._connection.raw.in_transaction:
+                if self._foreign_keys.are_suspended:  # the check may restart the command with cascades
+                    self._foreign_keys.check_references(tables - self._rules.touched_names)
+                self._space.require_space(command)
+
+        assert not self._uncommitted, "the rollback would lose earlier commands"
+        activity, id_columns = self._activity, set(self._rules.id_columns)
+        is_interrupted = False
+        try:
+            activity.is_trying_command = True
+            self._space.begin_dry_run()
+            self.command(watched, context, lambda _: True, size=0)
+        except CallInterrupted:  # may have hit the command's own cleanup
+            is_interrupted = True
+            raise
+        finally:
+            if self._connection.raw.in_transaction:
+                self._connection.execute_own("rollback")
+            if is_interrupted:
+                activity.in_command = False
+                self._end_own_transaction()
+                self._foreign_keys.end_command()
+            self._rules.id_columns = id_columns
+            self._space.end_dry_run()
+            activity.is_trying_command = False
 
     def query(self, work: Callable[[], T], watch: QueryWatch | None, *, may_continue_in_thread: bool) -> T:
         """Run `work` as a read-only query, and return its result."""
@@ -283,13 +339,16 @@ class Transactions:
             self.time = self._rules.context.log_time
             return value
         finally:
-            if self._connection.raw.in_transaction:
-                self._connection.execute_own("rollback")
-            self._activity.in_own_transaction = False
-            self._foreign_keys.resume()
-            self._schema.reload()
-            self._schema.refresh()
-            self._connection.reset_limits()
+            self._end_own_transaction()
+
+    def _end_own_transaction(self) -> None:
+        if self._connection.raw.in_transaction:
+            self._connection.execute_own("rollback")
+        self._activity.in_own_transaction = False
+        self._foreign_keys.resume()
+        self._schema.reload()
+        self._schema.refresh()
+        self._connection.reset_limits()
 
     def _run_work(self, work: Callable[[Context], T], *, is_redo: bool = False) -> T:
         """Call `work`, and then close the cursors that it left open."""

@@ -13,6 +13,8 @@ from raftlog.machine.state_machine import Context
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.deferred_keys import DeferredKeyProbe
+from raftlog.sqlite.disk_space import DiskSpace
+from raftlog.sqlite.errors import TooMuchTemporaryData
 from raftlog.sqlite.query_watch import QueryWatch
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.statements import Statements
@@ -23,7 +25,10 @@ T = TypeVar("T")
 class Trials:
     """Begins, runs and rolls back the dry runs of one connection."""
 
-    def __init__(self, connection: RuledConnection, schema: Schema, statements: Statements) -> None:
+    def __init__(
+        self, connection: RuledConnection, schema: Schema, statements: Statements, space: DiskSpace
+    ) -> None:
+        self._space: Final = space
         self._connection: Final = connection
         self._rules: Final = connection.rules
         self._activity: Final = connection.activity
@@ -46,6 +51,7 @@ class Trials:
 
     def begin(self, context: Context, *, foreign_keys: bool = True) -> Trial:
         """Begin a dry run. All earlier commands must be committed."""
+        self._space.begin_dry_run()
         if not foreign_keys:
             self._connection.execute_anew("pragma foreign_keys = off")
         self._connection.execute_own("begin")
@@ -71,16 +77,20 @@ class Trials:
         return self._activity.trial
 
     def run(self, trial: Trial, work: Callable[[], T], watch: QueryWatch | None = None) -> T:
-        """Run `work` as part of an open dry run, and return its result. A stop by `watch` ends the dry run."""
+        """Run `work` as part of an open dry run, and return its result.
+
+        With a `watch`, the dry run ends if the watch stops it, or if its commit would not fit on the disk.
+        """
         assert self.is_open(trial), "the dry run has already ended"
         self._activity.in_command = self._activity.in_own_transaction = self._activity.is_growth_limited = (
             True
         )
+        changes = self._connection.raw.total_changes
         try:
             if watch is not None:
                 self._activity.watch = watch
                 watch.begin()
-            return work()
+            value = work()
         finally:
             self._activity.watch = None
             if watch is not None:
@@ -95,6 +105,14 @@ class Trials:
                 raise stop
             if not self._connection.raw.in_transaction:  # a statement has undone all
                 self.end()
+        has_written = self._connection.raw.total_changes != changes or self._connection.limits.is_migration
+        if watch is not None and has_written and self.is_open(trial):
+            try:
+                self._space.require_space()
+            except TooMuchTemporaryData:
+                self.end()
+                raise
+        return value
 
     def is_open(self, trial: Trial | None) -> bool:
         """Return whether a dry run is still open, with all of its changes in place."""
@@ -116,3 +134,4 @@ class Trials:
             self._schema.reload()
             self._schema.refresh()
             self._rules.id_columns = trial.id_columns
+        self._space.end_dry_run()

@@ -11,7 +11,6 @@ the tables.
 
 import re
 import sqlite3
-import weakref
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext
 from functools import partial
@@ -39,8 +38,8 @@ from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
-from statemachines.sql.write_admission import Commit, decode_call
-from statemachines.sql.write_check import QUERY_PREFIX, dry_run_of, why_too_large
+from statemachines.sql.write_admission import Commit, decode_call, may_conflict
+from statemachines.sql.write_check import is_costly, may_be_costly
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000
 _PARTS_TABLE = """
@@ -342,15 +341,6 @@ class Sql(LinkedTables):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         super().attach_leader_view(view)
-        reference = weakref.ref(self)  # a cycle would keep the file of a replaced state
-
-        def query_of(command: bytes) -> bytes | None:
-            if (view.feature_level() or 0) < _ONCE_LEVEL:
-                return None
-            db = None if (machine := reference()) is None else machine._database
-            return dry_run_of(command, db.tables_with_reading_triggers() if db else frozenset())
-
-        view.dry_run_of = query_of
         # The first transaction must know of the commands that are queued before it.
         if self._database is not None:
             self._database.kept = OpenTransactions(self._database, view)
@@ -406,10 +396,6 @@ class Sql(LinkedTables):
 
     def query(self, query: bytes) -> Result:
         """Run a query. Transaction queries skip the read-only wrapper, because their dry runs may write."""
-        if query.startswith(QUERY_PREFIX):
-            reason = self._why_too_large(query.removeprefix(QUERY_PREFIX))
-            failure = Commit(Transaction(0, 0, purpose="fail"), [Step(reason)])
-            return Result(Kind.OK, msgspec.msgpack.encode(failure) if reason else b"")
         try:
             name = _decode_call_name(query).name
         except (ValueError, RecursionError):
@@ -420,24 +406,47 @@ class Sql(LinkedTables):
             self.db.end_trial()
         return super().query(query)
 
-    def _why_too_large(self, command: bytes) -> str:
-        """Try the statements of a command, and return the reason to reject the command, or ""."""
+    def _needs_dry_run(self, command: bytes) -> bool:
+        tables = self._database.tables_with_reading_triggers() if self._database else frozenset[str]()
+        if not (
+            super()._needs_dry_run(command) or (self._can_log_failures and may_be_costly(command, tables))
+        ):
+            return False
+        call = decode_call(command)
+        # The statements of an interactive transaction have had their dry run.
+        return not isinstance(call, Commit) or (may_conflict(call) and not call.is_interactive)
+
+    def _why_too_large(self, command: bytes, *, limits_files: bool = False) -> str:
+        limits_files |= is_costly(self._scripts_in(command), self.db.tables_with_reading_triggers())
+        if limits_files or super()._needs_dry_run(command):
+            return super()._why_too_large(command, limits_files=limits_files)
+        return ""
+
+    def _rejection_of(self, command: bytes, reason: str) -> Result:
+        """Fail a client's statements at once, as SQLite does. Other commands, such as a connector's, are retried."""
+        if not (self._can_log_failures and self._scripts_in(command)):
+            return super()._rejection_of(command, reason)
+        step = Step(f"{reason}. None of the request's statements was applied")
+        return Result(Kind.OK, msgspec.msgpack.encode(Commit(Transaction(0, 0, purpose="fail"), [step])))
+
+    @property
+    def _can_log_failures(self) -> bool:
+        return self._leader_view is None or (self._leader_view.feature_level() or 0) >= _ONCE_LEVEL
+
+    def _scripts_in(self, command: bytes) -> list[str]:
+        """Return the SQL that a client has sent in a command."""
         method = self.method_in(command)
         if method not in (Sql.execute, Sql.execute_each, Sql.execute_many, Sql.load, Sql.transact):
-            return ""
+            return []
         try:
             call: Any = self._commands.decode(command)
         except (ValueError, RecursionError):  # the command fails in the same way
-            return ""
-        if method is Sql.transact:
-            return why_too_large(self.db, call.transaction, call.steps)
+            return []
         if method is Sql.execute_many:
-            steps = [Step(call.sql, rows=call.rows)]
-        elif method is Sql.load:
-            steps = [Step(call.script)]
-        else:
-            steps = [Step(statement.sql, statement.parameters) for statement in call.statements]
-        return why_too_large(self.db, Transaction(0, self.db.time), steps)
+            return [call.sql]
+        if method is Sql.load:
+            return [call.script]
+        return [statement.sql for statement in (call.steps if method is Sql.transact else call.statements)]
 
     def explain_slow_command(self, command: bytes) -> str:
         """Return the query plans of a command's first statements, preferring plans with a full scan."""

@@ -53,6 +53,7 @@ _LONG_CALL_MEMORY: Final[Micros] = 10_000_000
 """How long the end of a long command makes the next one count as ordinary work (`ApplyQueue.seems_stuck`)."""
 REBUILD_DELAY: Micros = 5_000_000
 """The delay between a failure to apply and rebuilding the state from the log."""
+_DISK_REMEDY = "free some space, or repair the disk: it is tried again"
 RECENT_ENTRIES: Final = 30
 """How many of the last applied entries keep their results, for the console."""
 
@@ -142,6 +143,8 @@ class ApplyQueue:
         self._retry_at: Micros | None = None
         self._stop: ApplyStopped | None = None
         """The failure that stopped applying, until the state is rebuilt."""
+        self._disk_stop: tuple[Index, str] = 0, ""
+        """The entry at which the disk last failed, and the failure, which explains the rebuild up to that entry."""
         self.verify: Callable[[Sequence[Applied]], int] = len
         """Returns how many of a slice's entries may be published, and calls `halt` if that is not all of them."""
         self.digested: set[Index] = set()
@@ -293,9 +296,12 @@ class ApplyQueue:
             can_be_skipped = current_call is not None and current_call.is_command
             return f"{text}; if it never ends, see `raftlog skip --help`" if can_be_skipped else text
         if self._stop is not None and isinstance(self._stop.cause, LocalFailure):
-            return f"{self._stop}; free some space, or repair the disk: it is tried again"
+            return f"{self._stop}; {_DISK_REMEDY}"
         if self._stop is not None:
             return f"{self._stop}; it is tried again, and if no node gets past it, see `raftlog skip --help`"
+        index, failure = self._disk_stop
+        if max(self.applied, self.max_applied) < index and not self.restore_delay_reason:
+            return f"{failure}; {_DISK_REMEDY}"
         return self.restore_delay_reason or None
 
     def conditions(self) -> Iterator[Condition]:
@@ -558,6 +564,7 @@ class ApplyQueue:
         self._entries.clear()
         self._current_entry = None
         self._stop = stop
+        self._disk_stop = (stop.index, str(stop)) if isinstance(stop.cause, LocalFailure) else (0, "")
         self._retry_at = self._clock.monotonic() + REBUILD_DELAY
         fields = {"index": stop.index, "ordinal": stop.ordinal, "error": type(stop.cause).__name__}
         self._on_event(

@@ -3,10 +3,11 @@
 A committed command cannot fail for want of a node's resources, because all nodes must get the same result. So it
 stops its state machine instead. After a dry run, the state machine can replace the command with one that just fails.
 The replacement keeps the session and the idempotency key, so a repeated command still gets its first result.
+The state machine can also have the command rejected, which leaves no trace in the log, and lets the client retry.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -19,12 +20,15 @@ from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.queries import deliver_answer
 from raftlog.node.calls.batches import batch_size
 
+_Proceed = Callable[[Sequence[Command], Mapping[int, Result]], None]
+"""Takes the commands of a batch, and the rejections by position."""
+
 
 class _Batch(NamedTuple):
     commands: Sequence[Command]
     queries: list[bytes | None]
     """The dry run of each command that needs one."""
-    proceed: Callable[[Sequence[Command]], None]
+    proceed: _Proceed
 
 
 class DryRuns:
@@ -41,7 +45,7 @@ class DryRuns:
         self._on_change = on_change
         self._batches = deque[_Batch]()
         self._left_in_round = 0
-        self._replacements: dict[bytes | None, bytes] = {}
+        self._replacements: dict[bytes | None, Result] = {}
         """The outcome of each dry run of the round. Clients repeat a slow command, which must be tried once."""
         self._is_asking = False
         self.size = 0
@@ -51,7 +55,7 @@ class DryRuns:
         self,
         commands: Sequence[Command],
         query_of: Callable[[bytes], bytes | None],
-        proceed: Callable[[Sequence[Command]], None],
+        proceed: _Proceed,
     ) -> bool:
         """Take over a batch, and call `proceed` later. Return False instead if the batch need not wait."""
         queries = [query_of(command.body) if command.machine == MACHINE else None for command in commands]
@@ -92,18 +96,19 @@ class DryRuns:
     def _record(self, query: bytes, result: Result) -> None:
         self._is_asking = False
         if self._batches:
-            self._replacements[query] = result.body if result.kind is Kind.OK else b""
+            self._replacements[query] = result
             self._on_change()
 
     def _release(self) -> None:
         commands, queries, proceed = self._batches.popleft()
         self.size -= batch_size(commands)
         self._left_in_round = max(self._left_in_round - 1, 0)
-        proceed(
-            [
-                msgspec.structs.replace(command, body=body)
-                if (body := self._replacements.get(query))
-                else command
-                for command, query in zip(commands, queries, strict=True)
-            ]
-        )
+        tried, rejections = list(commands), dict[int, Result]()
+        for position, query in enumerate(queries):
+            if (outcome := self._replacements.get(query)) is None:
+                continue
+            if outcome.kind is Kind.FAILED:
+                rejections[position] = outcome
+            elif outcome.kind is Kind.OK and outcome.body:
+                tried[position] = msgspec.structs.replace(commands[position], body=outcome.body)
+        proceed(tried, rejections)

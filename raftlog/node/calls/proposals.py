@@ -205,12 +205,14 @@ class ProposalQueue:
                 return
         self._put(commands, done, origin, size)
 
-    def _put_tried(self, done: Done, origin: NodeId | None, commands: Sequence[Command]) -> None:
+    def _put_tried(
+        self, done: Done, origin: NodeId | None, commands: Sequence[Command], rejections: Mapping[int, Result]
+    ) -> None:
         def put(accepted: Sequence[Command], done: Done) -> None:
             self._put(accepted, done, origin, batch_size(accepted))
 
         # The membership may have changed during the wait.
-        _submit_accepted(self._command_versions.rejections(commands), commands, done, put)
+        _submit_accepted({**self._command_versions.rejections(commands), **rejections}, commands, done, put)
 
     def _put(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         parts = split_into_batches(commands, size, done, origin, self._limits.entry_target)

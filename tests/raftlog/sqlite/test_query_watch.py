@@ -116,12 +116,18 @@ def test_rewritten_pages_count_once(db):
 
 @needs_proc
 def test_a_nearly_full_disk_stops_only_queries_with_temporary_files(db, monkeypatch):
-    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=1 << 40, free=1 << 29))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=1 << 40, free=1 << 20))
     with pytest.raises(TooMuchTemporaryData, match="disk has too little space"):
         first_row(db, SORT)
     assert first_row(db, f"{NUMBERS.format(500000)} select count(*) from n") == (500000,)
     assert first_row(db, SORT.replace("2000", "100"), limits_files=False)[0] == 100
     db.command(lambda _: db.execute(SORT.replace("2000", "100")).fetchone(), Context())
+
+
+def test_a_sort_that_fits_on_a_nearly_full_disk_runs(db, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(total=1 << 40, free=200 << 20))
+    db.max_query_temp_bytes = 1 << 30
+    assert first_row(db, SORT.replace("2000", "100"))[0] == 100
 
 
 def test_free_space_is_the_measure_without_proc(db, monkeypatch, tmp_path):

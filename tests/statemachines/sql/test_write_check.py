@@ -8,7 +8,6 @@ import pytest
 from raftlog import LeaderView
 from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
-from statemachines.sql.write_check import dry_run_of
 from tests.raftlog.sqlite.test_query_watch import NUMBERS, SORT, encode_call, needs_proc
 from tests.statemachines.sql.in_process_client import LocalClient
 from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at, driver
@@ -16,6 +15,13 @@ from tests.statemachines.sql.test_write_admission import virtual_clock as virtua
 from tests.support.cluster import cluster_test
 
 HUGE = f"insert into t {SORT}"
+
+
+def dry_run_of(command):
+    machine, view = Sql(), LeaderView()
+    view.feature_level = lambda: 9
+    machine.attach_leader_view(view)
+    return view.dry_run_of(command)
 
 
 @needs_proc

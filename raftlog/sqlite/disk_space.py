@@ -1,0 +1,127 @@
+"""`DiskSpace`: decides whether the changes of a dry run would fit on this node's disk.
+
+A commit writes each changed page to the WAL, and a checkpoint then extends the database file. SQLite does not report
+how many changed pages are still in its cache. So a dry run on a nearly full disk gets a small cache, and really writes
+its pages to the WAL. No command may depend on anything in this module, because disks differ between nodes.
+"""
+
+import math
+import os
+import shutil
+import sys
+import time
+from contextlib import suppress
+from typing import Final
+
+from raftlog.machine.applying.faults import LocalFailure
+from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_GROWTH
+from raftlog.sqlite.connection import RuledConnection
+from raftlog.sqlite.errors import TooMuchTemporaryData
+from raftlog.sqlite.query_watch import NO_SPACE_FOR_WRITE
+
+_NEARLY_FULL_BYTES = 4 * CACHE_BYTES
+_SMALL_CACHE_BYTES = 1 << 20
+_USUAL_WAL_BYTES = 5 << 20
+"""A little more than the size at which SQLite checkpoints the WAL and reuses it."""
+_MEASUREMENT_SECONDS = 0.01
+_RESERVATION_SECONDS = 5.0
+"""How long space stays reserved for a command that was tried, and may never be applied."""
+
+
+class DiskSpace:
+    """Measures the dry runs of one connection against the free disk space."""
+
+    def __init__(self, connection: RuledConnection) -> None:
+        self._connection: Final = connection
+        self._measured_at = -math.inf
+        self._is_scarce = False
+        self._cache_bytes = CACHE_BYTES
+        self._bytes_at_start: int | None = None
+        """The size of the database before the dry run; None if the dry run began with plenty of space."""
+        self._reservations: dict[int, tuple[float, int]] = {}
+        """The expiry time and the bytes of each tried command that is not applied yet, by the command's hash."""
+
+    @property
+    def is_scarce(self) -> bool:
+        """Whether one command within the ordinary limits could fill the disk. Thread-safe."""
+        if self._connection.file is None:
+            return False
+        if (now := time.monotonic()) >= self._measured_at + _MEASUREMENT_SECONDS:
+            # A changed page is also in the statement journal, and a new page also in the WAL.
+            size = self._file_bytes() + self._file_bytes("-wal")
+            self._is_scarce = self._free_bytes() < 2 * (size + min(self._connection.max_growth, MAX_GROWTH))
+            self._measured_at = now
+        return self._is_scarce
+
+    def begin_dry_run(self) -> None:
+        """Prepare to measure a dry run. No transaction may be open."""
+        if self.is_scarce:
+            self._truncate_wal()
+            self._bytes_at_start = self._database_bytes()
+            if self._free_bytes() < _NEARLY_FULL_BYTES:
+                self._cache_bytes = _SMALL_CACHE_BYTES
+                self._connection.execute_own(self._cache_pragma(_SMALL_CACHE_BYTES))
+
+    def require_space(self, command: bytes | None = None) -> None:
+        """Check that the open dry run could be committed, and reserve the space until `command` is applied.
+
+        Raises:
+            TooMuchTemporaryData: the disk has too little space.
+        """
+        if self._bytes_at_start is None and not self.is_scarce:
+            return
+        now, size, key = time.monotonic(), self._database_bytes(), hash(command)
+        self._reservations = {
+            other: held for other, held in self._reservations.items() if other != key and held[0] > now
+        }
+        reserved = sum(amount for _, amount in self._reservations.values())
+        if self._free_bytes() < min(size, self._cache_bytes) + max(size - self._file_bytes(), 0) + reserved:
+            raise TooMuchTemporaryData(NO_SPACE_FOR_WRITE)
+        if command is not None and (growth := size - (self._bytes_at_start or self._file_bytes())) > 0:
+            self._reservations[key] = now + _RESERVATION_SECONDS, 2 * growth
+
+    def release(self, command: bytes) -> None:
+        """End the reservation of a command that is being applied."""
+        if self._reservations:
+            self._reservations.pop(hash(command), None)
+
+    def end_dry_run(self) -> None:
+        """Restore the cache, and free the space that a rolled-back dry run has used."""
+        if self._cache_bytes != CACHE_BYTES:
+            self._connection.execute_own(self._cache_pragma(CACHE_BYTES))
+            self._cache_bytes = CACHE_BYTES
+        if self._bytes_at_start is not None or self._is_scarce:
+            self._bytes_at_start = None
+            self._truncate_wal()
+
+    def _truncate_wal(self) -> None:
+        """Shrink a large WAL, which keeps its size after a rollback, unless a reader still needs it."""
+        if self._file_bytes("-wal") <= min(_USUAL_WAL_BYTES, self._free_bytes() // 4):
+            return
+        connection = self._connection
+        (timeout,) = connection.execute_own(connection.uncached("pragma busy_timeout")).fetchone()
+        try:
+            connection.execute_own(connection.uncached("pragma busy_timeout = 0")).fetchall()
+            with suppress(LocalFailure):  # the checkpoint needs space too
+                connection.execute_own("pragma main.wal_checkpoint(truncate)").fetchall()
+        finally:
+            connection.execute_own(connection.uncached(f"pragma busy_timeout = {timeout}")).fetchall()
+
+    def _cache_pragma(self, size: int) -> str:
+        return self._connection.uncached(f"pragma cache_size = -{size >> 10}")
+
+    def _database_bytes(self) -> int:
+        execute = self._connection.execute_own
+        return int(execute("pragma page_count").fetchone()[0] * execute("pragma page_size").fetchone()[0])
+
+    def _file_bytes(self, suffix: str = "") -> int:
+        try:
+            return os.stat(f"{self._connection.file}{suffix}").st_size
+        except OSError:
+            return 0
+
+    def _free_bytes(self) -> int:
+        try:
+            return shutil.disk_usage(str(self._connection.file)).free
+        except OSError:  # the state has been replaced
+            return sys.maxsize
