@@ -76,7 +76,7 @@ RULES = {
     "F1": "a handler gets every event, in order and with a stable key, and its commands apply once",
     "F2": "a key's history has each acknowledged write once, and returns it for its version",
     "F3": "retention removes the oldest records, and only after their time",
-    "F4": "compaction removes superseded records, and no others",
+    "F4": "compaction removes superseded records after their lag, and no others",
     "F5": "an acknowledged result stays true, whatever code is deployed later",
     "M14": "a change of members ends with the members that were asked for",
     "O1": "a stop that the signals allow costs no group its majority of running, caught-up replicas",
