@@ -155,6 +155,8 @@ class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """The sender's wall clock, or 0 if not reported."""
     unreproduced: Unreproduced | None = None
     """The digest at which the sender's replay has halted, if it has."""
+    serving: bool = False
+    """Whether the sender's front end could serve the group's clients if the sender led."""
 
 
 class ReadIndexRequest(Envelope, frozen=True, kw_only=True):

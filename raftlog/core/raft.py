@@ -424,6 +424,10 @@ class Raft:
         """Set whether this node is no longer a voter of the cluster. The group then prefers other voters as leader."""
         self.state.leaving = leaving
 
+    def set_serving(self, serving: bool) -> None:
+        """Set whether this node's front end could serve the group. A leader that cannot yields to a voter that can."""
+        self.state.serving = serving
+
     def set_slot(self, slot: int | None, now: Micros, chosen_leader: NodeId | None = None) -> None:
         """Set the group's slot among the groups of its cluster, or None if the cluster has only this group.
 

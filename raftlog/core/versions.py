@@ -116,6 +116,8 @@ DECLARES_SHARDS = 10
 """The first level at which a shard's log has the shard's numbers, from which `KeyValue` derives its versions."""
 LIMITS_CACHES = 10
 """The first level at which a command finds the cached properties and methods of the state empty."""
+REPORTS_SERVING = 10
+"""The first level at which leadership moves to the voters whose front ends can serve the group."""
 CHECKS_UPDATES = 10
 """The first level at which `model_copy`, `replace` and `setattr` in a command convert or reject mistyped values."""
 

@@ -473,6 +473,9 @@ class _CallName(msgspec.Struct, array_like=True):
     wire_id: str
 
 
+read_call_name = msgspec.msgpack.Decoder(_CallName).decode
+
+
 def calls_decoder(calls: Sequence[Call]) -> Callable[[bytes], Any]:
     """Return a function that decodes a call of any of these methods, and raises ValueError for other bytes."""
     shapes = tuple(shape for call in calls if not call.own_decoders for shape in call.shapes)
@@ -482,8 +485,7 @@ def calls_decoder(calls: Sequence[Call]) -> Callable[[bytes], Any]:
     }
     if not own:
         return native
-    read_name = msgspec.msgpack.Decoder(_CallName).decode
-    return lambda body: own.get(read_name(body).wire_id, native)(body)
+    return lambda body: own.get(read_call_name(body).wire_id, native)(body)
 
 
 def _without_field_infos(

@@ -90,7 +90,9 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             add_written_partitions announce_leader awaited_instructions begin_checkpoint confirm_instructions
             has_restoring_offsets next_instructions record_groups reset_offsets
         """,
-        (0, 5): "cleanup_failure may_delete_records needs_stamp stamp_log",
+        (0, 5): """
+            awaited_by_offsets cleanup_failure may_delete_records needs_stamp stamp_log unconfirmed_markers
+        """,
     },
     "statemachines.topics.record_group": {
         (0, 4): """

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -23,7 +23,7 @@ from statemachines.topics.consumer_groups import Committed, Group, Joining, Phas
 from statemachines.topics.cut_matching import Summary, match_record_group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
-from statemachines.topics.instructions import Delivery, Ends, Receipt
+from statemachines.topics.instructions import Delivery, Ends, Marker, Receipt
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.messages import (
     Broker,
@@ -35,11 +35,20 @@ from statemachines.topics.messages import (
     TopicView,
     Waits,
 )
-from statemachines.topics.outboxes import Leader, Outbox, Outboxes, RecordGroupView, SavedOutboxes
+from statemachines.topics.outboxes import (
+    Leader,
+    Outbox,
+    Outboxes,
+    RecordGroupView,
+    SavedOutboxes,
+    group_subject,
+    offset_subject,
+)
 from statemachines.topics.partition import Partition
 from statemachines.topics.producers import PROVES_DUPLICATES_LEVEL, DeletedNames
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import (
+    EARLY_SPREAD_OPTION_LEVEL,
     KAFKA_DEFAULTS_LEVEL,
     SPREAD,
     require_version_2,
@@ -120,6 +129,11 @@ class Topics(Machine):
     tcp_front_end = "statemachines.topics.kafka:FrontEnd"
     console_view = "statemachines.topics.console:view"
     part_roles = "statemachines.topics.roles:part_roles"
+    commands_only_for_nodes: ClassVar[tuple[str, ...]] = (
+        "announce_leader",
+        "begin_checkpoint",
+        "confirm_instructions",
+    )
     consistency_check = "statemachines.topics.links.restore_check:ends_ahead"
     after_undo = "statemachines.topics.links.restore_check:mark_undone"
 
@@ -556,6 +570,18 @@ class Topics(Machine):
         return self._outboxes.awaited(subject)
 
     @query
+    def awaited_by_offsets(self, group: str, places: list[TopicPartition]) -> list[dict[int, int]]:
+        """Return, for a consumer group's offset in each partition, its last unconfirmed marker by record group."""
+        earlier = self._outboxes.awaited(group_subject(group))
+        return [earlier | self._outboxes.awaited(offset_subject(group, *place)) for place in places]
+
+    @query
+    def unconfirmed_markers(self, applied: dict[int, int]) -> list[tuple[str, Marker]]:
+        """Return the markers above each record group's number in `applied`, with their transactional ids."""
+        outboxes = self._outboxes.by_log
+        return [each for log in sorted(outboxes) for each in outboxes[log].markers_after(applied.get(log, 0))]
+
+    @query
     def next_instructions(self, log: int, applied: int) -> Delivery | None:
         """Return the instructions for a record group that was last seen at `applied`, or None if it has them all."""
         outbox = self._outboxes.by_log.get(log)
@@ -879,7 +905,15 @@ class Topics(Machine):
         return {node for node, broker in self._brokers.items() if broker.away}
 
     def _spread_option(self, settings: dict[str, str]) -> tuple[bool, dict[str, str]]:
-        return split_spread_option(settings) if self._outboxes.by_log else (False, settings)
+        if self._outboxes.by_log:
+            return split_spread_option(settings)
+        if SPREAD not in settings or self._store.level < EARLY_SPREAD_OPTION_LEVEL:
+            return False, settings
+        is_spread, settings = split_spread_option(settings)
+        if is_spread:
+            reason = f"{SPREAD}=true needs record groups: add them with `raftlog topics spread`"
+            raise TopicsError(Code.INVALID_CONFIG, reason)
+        return False, settings
 
     def _check_born(self, name: str, born: int) -> None:
         if self._store.topic(name).born != born:

@@ -3,7 +3,7 @@
 import heapq
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from itertools import chain, dropwhile, islice
 from operator import attrgetter
 
@@ -27,6 +27,8 @@ from statemachines.topics.topic import Topic
 
 MAX_PENDING = 100_000
 """The length of an outbox from which new work for its record group is rejected. Markers and deletions always fit."""
+OFFSET_SUBJECTS_LEVEL = 10
+"""The feature level from which a marker delays only its transaction's offsets, instead of all offsets of the group."""
 _DELIVERY_BYTES = 256 << 10
 _number = attrgetter("number")
 
@@ -65,7 +67,7 @@ class Outbox(msgspec.Struct, array_like=True):
     confirmed: int = 0
     pending: list[Issued] = []
     awaited: dict[str, int] = {}
-    """The number of the last pending instruction for each *subject*: a topic, transactional id or consumer group."""
+    """The number of the last pending instruction for each *subject*: a topic, transactional id or committed offset."""
     is_restoring: bool = False
     """Whether committed offsets have yet to be compared with the ends of the restored partitions."""
 
@@ -96,6 +98,27 @@ class Outbox(msgspec.Struct, array_like=True):
         if from_reset := _first_run(rest):
             return Delivery(applied, from_reset)
         return Delivery(self.confirmed, _first_run(self.pending))
+
+    def markers_after(self, applied: int) -> Iterator[tuple[str, Marker]]:
+        """Yield the pending markers above `applied`, each with its transactional id.
+
+        The subject links the two: a transactional id that runs out of epochs no longer has its marker's producer id.
+        """
+        prefix = transaction_subject("")
+        last_of = {
+            number: subject.removeprefix(prefix)
+            for subject, number in self.awaited.items()
+            if subject.startswith(prefix)
+        }
+        later = self.pending[bisect_right(self.pending, applied, key=_number) :]
+        ids = {
+            each.instruction.producer: last_of[each.number]
+            for each in later
+            if each.number in last_of and isinstance(each.instruction, Admit | Marker)
+        }
+        for each in later:
+            if isinstance(marker := each.instruction, Marker) and marker.producer in ids:
+                yield ids[marker.producer], marker
 
     def view(self) -> RecordGroupView:
         return RecordGroupView(self.leader, self.issued, self.confirmed, len(self.pending), self.is_restoring)
@@ -231,8 +254,13 @@ def transaction_subject(id: str) -> str:
 
 
 def group_subject(group: str) -> str:
-    """Return the subject of the markers of transactions that have committed a consumer group's offsets."""
+    """Return the subject of the markers of transactions that committed offsets below `OFFSET_SUBJECTS_LEVEL`."""
     return f"group:{group}"
+
+
+def offset_subject(group: str, topic: str, partition: int) -> str:
+    """Return the subject of the markers of transactions that have committed a group's offset in a partition."""
+    return f"offset:{topic}:{partition}:{group}"
 
 
 def _first_run(instructions: Iterable[Issued]) -> list[Issued]:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from raftlog import CheckpointAt, Context, LogClock, Machine, SharedFile, command, query
 from statemachines.topics import snapshot
@@ -47,6 +47,7 @@ class RecordGroup(Machine):
 
     console_view = "statemachines.topics.console:record_group_view"
     part_roles = "statemachines.topics.roles:part_roles"
+    commands_only_for_nodes: ClassVar[tuple[str, ...]] = ("follow",)
 
     def __init__(self) -> None:
         self._store = TopicStore(has_catalog=False)

@@ -16,7 +16,9 @@ OLD_MAX_BATCH_BYTES = 1_048_000
 MIN_SEGMENT_BYTES = 1 << 20
 """The lower bound in bytes for `segment.bytes`, because each segment needs its own files."""
 SPREAD = "raftlog.spread"
-"""An option of a new topic once there are record groups: `false` keeps the topic in the home. It is not stored."""
+"""An option of a new topic: `false` keeps the topic in the home. It is not stored."""
+EARLY_SPREAD_OPTION_LEVEL = 10
+"""The feature level from which `SPREAD` may be `false` before there are record groups."""
 _MAX_SPREAD_VALUE_LENGTH = 1_000
 """The max length of a spread topic's setting, so that all its settings fit into one instruction."""
 _MAX_INT64 = (1 << 63) - 1

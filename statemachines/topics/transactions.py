@@ -15,7 +15,13 @@ from statemachines.topics.batch import Batch, encode_marker
 from statemachines.topics.consumer_groups import Committed, Group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
-from statemachines.topics.outboxes import Outboxes, group_subject, transaction_subject
+from statemachines.topics.outboxes import (
+    OFFSET_SUBJECTS_LEVEL,
+    Outboxes,
+    group_subject,
+    offset_subject,
+    transaction_subject,
+)
 from statemachines.topics.topic import Topic
 
 MAX_TIMEOUT_MS = 900_000
@@ -320,10 +326,12 @@ class Transactions:
             if not (topic := self._topics[name]).logs:
                 topic.end_transaction(at, data, context.log_time, commit=commit)
         if self._outboxes.by_log:
-            subjects = (
-                transaction_subject(transaction.id),
-                *map(group_subject, transaction.offsets if commit else ()),
-            )
+            subjects = [transaction_subject(transaction.id)]
+            for name, offsets in transaction.offsets.items() if commit else ():
+                if context.level >= OFFSET_SUBJECTS_LEVEL:
+                    subjects += (offset_subject(name, *place) for place, _ in offsets)
+                else:
+                    subjects.append(group_subject(name))
             self._outboxes.mark(
                 transaction.producer, transaction.epoch, transaction.partitions, *subjects, commit=commit
             )

@@ -59,6 +59,8 @@ class Progress:
     """Whether the follower's disk is full. It is then sent entries only up to the term's no-op or newest membership."""
     unfit: bool = False
     """Whether the follower has reported that it should not lead."""
+    serving: bool = False
+    """Whether the follower has reported that its front end could serve the group."""
     acked_round: int = 0
     promised_at: Micros = LONG_AGO
     """The send time of the newest heartbeat that the follower acknowledged. The lease counts from this time."""

@@ -1,6 +1,6 @@
 """Leadership transfer (thesis 3.10): choosing a target, sending `TimeoutNow`, and giving up after a timeout."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from raftlog.core.ids import Index, Micros, NodeId
@@ -10,6 +10,8 @@ from raftlog.core.state import State
 
 FIT_TIMEOUTS = 10
 """The number of election timeouts for which a higher-ranked voter must stay healthy before it is made leader."""
+SERVING_TIMEOUTS = 2
+"""The number of election timeouts for which a voter must be serving, while the leader is not, before it takes over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,23 +32,36 @@ class PriorityWatch:
     If a node became leader as soon as it came back, a flapping node would cause an election each time. So every
     leader counts from zero, and restarts the count for a voter that falls silent or becomes unfit. Priorities
     therefore move leadership at most once in `FIT_TIMEOUTS` election timeouts.
+
+    A serving voter (`State.serving`) outranks every other voter. Serving and priorities form one order, so they cannot
+    pass leadership back and forth, and the order is that of the priorities if no voter is serving.
     """
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._since: dict[NodeId, Micros] = {}
 
-    def due_target(self, is_fit: Callable[[NodeId], bool]) -> NodeId | None:
+    def due_target(
+        self, is_fit: Callable[[NodeId], bool], progress: Mapping[NodeId, Progress]
+    ) -> NodeId | None:
         """Return the highest-ranked voter that has been fit for long enough, or None. Called with each heartbeat."""
-        state, ranks = self._state, self._state.ranks
-        own_rank = ranks.get(state.node, 0)
-        higher_ranked = [node for node in state.membership.voters if ranks[node] > own_rank]
+        state, priorities = self._state, self._state.ranks
+        own_rank = state.serving, priorities.get(state.node, 0)
+        ranks = {
+            node: (progress[node].serving, priorities[node])
+            for node in state.membership.voters
+            if node in progress
+        }
+        higher_ranked = [node for node, rank in ranks.items() if rank > own_rank]
         self._since = {node: self._since.get(node, state.now) for node in higher_ranked if is_fit(node)}
-        due = [
-            node
-            for node, since in self._since.items()
-            if state.now - since >= FIT_TIMEOUTS * state.settings.election_timeout
-        ]
+        due = []
+        for node, since in self._since.items():
+            is_urgent = progress[node].serving and not state.serving
+            if is_urgent and progress[node].match_index < state.committed:
+                continue  # clients must not wait for a lagging voter while another could take over
+            timeouts = SERVING_TIMEOUTS if is_urgent else FIT_TIMEOUTS
+            if state.now - since >= timeouts * state.settings.election_timeout:
+                due.append(node)
         return max(due, key=lambda node: (ranks[node], -node), default=None)
 
     def reset(self) -> None:
@@ -93,23 +108,34 @@ class LeadershipTransfer:
     def best_target(self) -> NodeId | None:
         """Return the best reachable voter to lead next, or None.
 
-        In order of importance, the voter should be fit, have all committed entries, have a high rank, and have a
-        long log.
+        In order of importance, the voter should be fit, have all committed entries, be serving, have a high rank, and
+        have a long log.
         """
         state = self._state
 
-        def merit(node: NodeId) -> tuple[bool, bool, int, Index, int]:
+        def merit(node: NodeId) -> tuple[bool, bool, bool, int, Index, int]:
             progress = self._progress[node]
             has_committed = progress.match_index >= state.committed
             return (
                 not progress.unfit,
                 has_committed,
+                progress.serving,
                 state.ranks[node],
                 progress.match_index,
                 -node,
             )
 
         return max(filter(self._is_eligible, state.membership.voters), key=merit, default=None)
+
+    @property
+    def has_better_server(self) -> bool:
+        """Whether a fit voter is serving, and this leader is not."""
+        return not self._state.serving and any(
+            progress.serving and self._is_fit(node) for node, progress in self._progress.items()
+        )
+
+    def _is_fit(self, node: NodeId) -> bool:
+        return self._is_eligible(node) and not self._progress[node].unfit
 
     def _is_eligible(self, node: NodeId) -> bool:
         progress = self._progress.get(node)
@@ -169,9 +195,7 @@ class LeadershipTransfer:
 
     def start_by_priority(self, *, term_committed: bool) -> None:
         """Begin a transfer to a higher-ranked voter if one is due, unless a transfer or joint consensus is active."""
-        target = self._priorities.due_target(
-            lambda node: self._is_eligible(node) and not self._progress[node].unfit
-        )
+        target = self._priorities.due_target(self._is_fit, self._progress)
         idle = self.pending is None and not self._state.membership.joint and term_committed
         idle = idle and not self._state.holds_log
         if target is not None and idle and self._progress[target].match_index >= self._state.committed:

@@ -461,6 +461,7 @@ def build_heartbeat_ack(state: State, message: Heartbeat) -> HeartbeatAck:
         checkpoints=tuple(dict.fromkeys(checkpoint for checkpoint in candidates if checkpoint is not None)),
         wants=wanted_snapshot(state).index if state.needs_snapshot else None,
         unfit=state.unfit,
+        serving=state.serving,
         versions=state.offered_versions,
         origin=state.origin,
         state_digest=state_digest

@@ -328,6 +328,8 @@ class Leader(Role):
             return False
         if self.differs or self.states.result.unfinished or state.unfit:
             return False
+        if self._transfer.has_better_server:  # a transfer must not rest on an outdated report
+            return False
         reachable = (progress for peer, progress in self.progress.items() if self._in_contact(peer))
         return all(
             follower.match_index == follower.applied == last and not follower.unfit for follower in reachable
@@ -471,6 +473,7 @@ class Leader(Role):
             self.state.record_clock(message.sender, message.wall, asked=sent)
         self._read_index.record_round(message.round, progress)
         progress.applied, progress.digest, progress.unfit = message.applied, message.digest, message.unfit
+        progress.serving = message.serving
         if progress.set_full(message.full):
             self.state.outbox.events.append(PeerFull(message.sender, message.full))
         if progress.mode is Mode.SNAPSHOT and message.round > progress.offered_round:

@@ -180,6 +180,8 @@ class State:
         """Whether an installed snapshot has yet to become the durable base of the log."""
         self.leaving = False
         """Whether this node still votes in this group but no longer in the cluster, and so should not lead."""
+        self.serving = False
+        """Whether this node's front end could serve the group as its leader. Such a voter outranks all others."""
         self.cut_off = False
         """Whether this new replica of a placed group reaches no majority of its future voters, and so must not vote."""
         self.removed = False

@@ -16,7 +16,7 @@ import msgspec
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.calls import method_named
-from raftlog.machine.method import Method
+from raftlog.machine.method import Method, read_call_name
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
@@ -245,6 +245,8 @@ class Permit:
         is_query = role is AccessRole.READ
         if number == GROUPS and is_query:  # clients find their machines by it
             return self.why_denied_within(role)
+        if number == MACHINE and not is_query and is_only_for_nodes(kind, (body,)):
+            return self.why_denied(AccessRole.ADMIN)
         if not name:
             return self.why_denied(role)
         # Any role within the state machine allows a session. The other built-in tables need a cluster-wide role,
@@ -272,6 +274,20 @@ class OwnNodePermit(Permit):
     def __init__(self) -> None:
         super().__init__(Access(), Caller())
         self._owner = OWN_NODE
+
+
+def is_only_for_nodes(kind: type[StateMachine] | None, bodies: Iterable[bytes]) -> bool:
+    """Return whether any encoded command is among the class's `commands_only_for_nodes`, which need `admin`."""
+    names = getattr(kind, "commands_only_for_nodes", ())
+    return bool(names) and any(_name_in(body) in names for body in bodies)
+
+
+def _name_in(body: bytes) -> str:
+    """Return a call's method name. The arguments are skipped, so a malformed extra argument cannot hide the name."""
+    try:
+        return read_call_name(body).wire_id
+    except USER_ERRORS:
+        return ""
 
 
 def _shorten(roles: str) -> str:

@@ -16,6 +16,7 @@ from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
 from raftlog.core.split import replacing_split
+from raftlog.core.versions import REPORTS_SERVING
 from raftlog.machine.call_errors import CallFailed, CallForbidden
 from raftlog.machine.calls import decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
@@ -362,6 +363,22 @@ class OwnNode:
         if batch.is_gone:
             raise Compacted(start, batch.end)
         return batch.rows, batch.end
+
+    def report_serving(self, group: int, *, can_serve: bool) -> None:
+        """Report whether this front end could serve a group as its leader, if clients must connect to the leader.
+
+        A leader that cannot serve, or has no front end, hands over to a voter that can, whatever the priorities are.
+        Repeat the report periodically: it has no effect without a local replica, or below feature level 10.
+
+        Example:
+            self.node.report_serving(0, can_serve=True)
+        """
+        if group and (attached := self._attached().get(group)):
+            attached.report_serving(0, can_serve=can_serve)
+        elif group == 0 and (node := self._node()) is not None and node.serves(self._group):
+            replica = node.replica(self._group)
+            # Nodes of earlier releases serve without reporting it.
+            replica.raft.set_serving(can_serve and replica.membership.versions.level >= REPORTS_SERVING)
 
     def report_record_groups(self, statuses: Sequence[RecordGroupStatus]) -> None:
         """Replace what `raftlog status`, the metrics and the console show about this state machine's record groups."""

@@ -22,10 +22,8 @@ from statemachines.topics.kafka.routing import Log, NoLeader, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Commit
-from statemachines.topics.outboxes import group_subject
 from statemachines.topics.roles import GROUP
 from statemachines.topics.settings import KAFKA_DEFAULTS_LEVEL
-from statemachines.topics.spread.courier import Undelivered
 
 _POLL_SECONDS = 0.5
 """How often a blocked JoinGroup or SyncGroup rechecks its group without a notification."""
@@ -244,6 +242,7 @@ class GroupRequests:
 
     async def _committed(self, request: Message) -> Message:
         offsets, unstable = dict[tuple[str, int], Committed](), set[tuple[str, int]]()
+        wanted = [(topic["name"], part) for topic in request["topics"] or () for part in topic["partitions"]]
 
         async def read() -> None:
             log = await self._require_coordinator(request["group"])
@@ -256,15 +255,20 @@ class GroupRequests:
                 unstable.update(await self._node.call(log, Topics.unstable, request["group"]))
                 offsets.update(dict.fromkeys(sorted(unstable), _NOT_COMMITTED))
             commits = await self._node.call(log, Topics.committed, request["group"])
-            try:  # a consumer that gets these offsets must also see what their transactions wrote
-                await self._routing.courier.wait_for(group_subject(request["group"]))
-            except Undelivered as error:
-                raise TopicsError(Code.COORDINATOR_LOAD_IN_PROGRESS, error.reason) from None
+            # A consumer that gets an offset must also see what the offset's transaction wrote.
+            places = (
+                [(each.topic, each.partition) for each in commits] if request["topics"] is None else wanted
+            )
+            unmarked = await self._routing.courier.wait_for_offsets(request["group"], places)
+            if unmarked and not request["stable"]:  # this client would not retry a single partition
+                raise TopicsError(
+                    Code.COORDINATOR_LOAD_IN_PROGRESS, "a record group lacks a transaction's marker"
+                )
+            unstable.update(unmarked)
             for commit in commits:
                 offsets[commit.topic, commit.partition] = commit.committed
 
         outcome = await _response_of(read())
-        wanted = [(topic["name"], part) for topic in request["topics"] or () for part in topic["partitions"]]
         answers: dict[str, list[Message]] = {}
         for topic, partition in offsets if request["topics"] is None else wanted:
             committed = msgspec.structs.asdict(offsets.get((topic, partition), _NOT_COMMITTED))

@@ -338,16 +338,16 @@ class TransactionAdmin:
                 await self._node.call(self._log, Topics.abort_transaction, transaction.id, transaction.count)
                 await self._routing.courier.wait_for(transaction_subject(transaction.id))
 
-    async def _ending(self) -> dict[int, _Ending]:
-        """Return the decided transactions that still block readers in a record group, by producer id."""
+    async def _ending(self) -> dict[str, _Ending]:
+        """Return the decided transactions that still block readers in a record group, by transactional id."""
         if not (markers := await self._routing.courier.undelivered_markers()):
             return {}
         with self._node.unchecked():
             names = {view.born: view.name for view in await self._node.call(self._log, Topics.topics)}
-        ending: dict[int, _Ending] = {}
-        for marker in markers:
+        ending: dict[str, _Ending] = {}
+        for id, marker in markers:
             state = "PrepareCommit" if marker.commit else "PrepareAbort"
-            partitions = ending.setdefault(marker.producer, _Ending(state, {})).partitions
+            partitions = ending.setdefault(id, _Ending(state, {})).partitions
             for born in sorted(marker.partitions.keys() & names.keys()):
                 partitions.setdefault(names[born], []).extend(marker.partitions[born])
         return ending
@@ -417,9 +417,9 @@ class ProducerTracker:
         return note
 
 
-def _describe(transaction: Transaction, ending: Mapping[int, _Ending]) -> Message:
+def _describe(transaction: Transaction, ending: Mapping[str, _Ending]) -> Message:
     is_open = transaction.state is State.OPEN
-    unmarked = None if is_open else ending.get(transaction.producer)
+    unmarked = None if is_open else ending.get(transaction.id)
     state, partitions = unmarked or (_STATES[transaction.state], transaction.partitions)
     return {
         "transactional_id": transaction.id,

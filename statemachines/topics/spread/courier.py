@@ -10,6 +10,7 @@ from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import HOME, Marker, Receipt
 from statemachines.topics.machine import Topics
 from statemachines.topics.record_group import RecordGroup
+from statemachines.topics.transactions import TopicPartition
 
 _DELIVERY_SECONDS = 5.0
 """How long a request waits for a record group, which covers an election."""
@@ -44,10 +45,7 @@ class Courier:
         Raises:
             Undelivered: a group does not respond.
         """
-        if not self._node.is_local:  # a placed home has no record groups
-            return
-        # Only the first state machine has the list of groups in its own log. Any other home may be ahead of the list.
-        if self._node.machine_id == 0 and not self._node.attached_groups:
+        if not self._may_have_record_groups:
             return
         try:
             with self._node.unchecked():
@@ -63,29 +61,32 @@ class Courier:
 
     async def deliver(self, numbers: Mapping[int, int]) -> None:
         """Return once each record group has applied its instruction in `numbers`. Raises `Undelivered`."""
-        late = [log for log, number in numbers.items() if self._receipts[log].applied < number]
-        outcomes = await asyncio.gather(*(self._deliver_to(log, numbers[log]) for log in late))
-        if silent := [log for log, is_delivered in zip(late, outcomes, strict=True) if not is_delivered]:
+        if silent := await self._try_delivery(numbers):
             name = f"{self._node.machine_name}.{silent[0]}"
             reason = (
                 f"the change is decided, and reaches {name} once that group responds: see `raftlog status`"
             )
             raise Undelivered(Code.REQUEST_TIMED_OUT, reason)
 
-    async def undelivered_markers(self) -> list[Marker]:
-        """Return the markers that this node does not know to be applied. This asks no record group."""
-        node, markers = self._node, list[Marker]()
-        with node.unchecked():
-            views = await node.call(HOME, Topics.record_groups) if node.attached_groups else {}
-            for log, view in views.items():
-                seen = max(view.confirmed, self._receipts[log].applied)
-                while seen < view.issued and (
-                    run := await node.call(HOME, Topics.next_instructions, log, seen)
-                ):
-                    instructions = (issued.instruction for issued in run.instructions)
-                    markers += (each for each in instructions if isinstance(each, Marker))
-                    seen = run.instructions[-1].number
-        return markers
+    async def wait_for_offsets(self, group: str, places: list[TopicPartition]) -> list[TopicPartition]:
+        """Deliver the markers that a consumer group's offsets await, and return the offsets that still wait."""
+        if not self._may_have_record_groups:
+            return []
+        with self._node.unchecked():
+            awaited = await self._node.call(HOME, Topics.awaited_by_offsets, group, places)
+            highest = dict(sorted(item for numbers in awaited for item in numbers.items()))
+            silent = await self._try_delivery(highest)
+        return [
+            place
+            for place, numbers in zip(places, awaited, strict=True)
+            if any(self._receipts[log].applied < numbers.get(log, 0) for log in silent)
+        ]
+
+    async def undelivered_markers(self) -> list[tuple[str, Marker]]:
+        """Return the markers that this node does not know to be applied, with their transactional ids."""
+        applied = {log: receipt.applied for log, receipt in self._receipts.items()}
+        with self._node.unchecked():
+            return await self._node.call(HOME, Topics.unconfirmed_markers, applied)
 
     async def run(self) -> None:
         """Deliver what no request waits for, and trim the outboxes, whenever this node leads the home."""
@@ -104,6 +105,18 @@ class Courier:
                             deliveries[log] = tasks.create_task(self._deliver_to(log, view.issued))
                     if receipts:
                         await node.call(HOME, Topics.confirm_instructions, receipts)
+
+    @property
+    def _may_have_record_groups(self) -> bool:
+        # A placed home has none. Only the first state machine has the list of groups in its own log, so any other home
+        # may be ahead of the list.
+        return self._node.is_local and (self._node.machine_id != 0 or self._node.attached_groups > 0)
+
+    async def _try_delivery(self, numbers: Mapping[int, int]) -> list[int]:
+        """Deliver up to each record group's instruction in `numbers`, and return the groups that do not respond."""
+        late = [log for log, number in numbers.items() if self._receipts[log].applied < number]
+        outcomes = await asyncio.gather(*(self._deliver_to(log, numbers[log]) for log in late))
+        return [log for log, is_delivered in zip(late, outcomes, strict=True) if not is_delivered]
 
     async def _deliver_to(self, log: int, number: int) -> bool:
         """Return whether a record group has applied an instruction in time."""

@@ -1,4 +1,4 @@
-"""`RecordLeadership`: what a node does for the record groups that it leads."""
+"""`RecordLeadership`: what a node does for the record groups that it leads, and whether it should lead."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -21,6 +21,8 @@ _REPLICAS_SECONDS = 2.0
 """How often a leader checks whether its group's replicas have moved."""
 _HANDOVER_SECONDS = 1.0
 """How long a former leader waits for the results of its calls."""
+_REPORT_SECONDS = 0.5
+_QUERY_SECONDS = 2.0
 
 
 class RecordLeadership:
@@ -61,6 +63,7 @@ class RecordLeadership:
         """Follow this node's leaderships until cancelled. `on_marker` gets each partition whose transaction ends."""
         node, duties = self._node, dict[tuple[int, int], list[asyncio.Task[None]]]()
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_reporting())
             while True:
                 logs = range(1, node.attached_groups + 1)
                 terms = {log: node.term(log) for log in logs if node.leader(log) == node.id}
@@ -76,6 +79,31 @@ class RecordLeadership:
                     if log not in terms and timeout.when() is None:
                         timeout.reschedule(asyncio.get_running_loop().time() + _HANDOVER_SECONDS)
                 await node.wait_for_any_leader_change()
+
+    async def _keep_reporting(self) -> None:
+        """Report which groups this node could serve, so that a leader that cannot serve hands over."""
+        node = self._node
+        try:
+            while True:
+                node.report_serving(HOME, can_serve=True)
+                if node.attached_groups:
+                    is_online = await self._is_online()
+                    for log in range(1, node.attached_groups + 1):
+                        node.report_serving(log, can_serve=is_online)
+                await asyncio.sleep(_REPORT_SECONDS)
+        finally:
+            for log in range(node.attached_groups + 1):
+                node.report_serving(log, can_serve=False)
+
+    async def _is_online(self) -> bool:
+        """Return whether this node and the home's leader hear each other. Only then are clients sent to this node."""
+        node = self._node
+        if node.is_local and node.leader(HOME) is not None:
+            with suppress(CallError, TimeoutError):
+                async with asyncio.timeout(_QUERY_SECONDS):
+                    brokers = await node.call(HOME, Topics.brokers)
+                return any(broker.node == node.id and not broker.away for broker in brokers)
+        return False
 
     async def _keep_announced(self, log: int, term: int) -> None:
         announced = None

@@ -232,3 +232,14 @@ def test_connectors_use_only_topics_of_the_home():
     )
     home.add_link(cluster.context(), TableLink(name="out", topic="changes", machine="sql", table="b"))
     assert [view.name for view in home.topics() if view.logs] == ["spread"]
+
+
+def test_a_topic_can_be_kept_in_the_home_before_spreading():
+    home = Topics()
+    home.create(CONTEXT, "kept", 1, {"raftlog.spread": "false"})
+    assert [(view.settings, view.logs) for view in home.topics()] == [({}, [])]
+    with pytest.raises(TopicsError, match="raftlog topics spread"):
+        home.create(CONTEXT, "spread", 1, {"raftlog.spread": "true"})
+    home.reach_feature_level(9)
+    with pytest.raises(TopicsError, match=r"raftlog\.spread"):
+        home.create(CONTEXT, "replayed", 1, {"raftlog.spread": "false"})

@@ -155,7 +155,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             State,
             "_unwritten_base _was_member _written announced applied applying calls chosen_leader committed cut_off"
             " digest fetching"
-            " floor group hole impaired installing unsupported_reason leaving log_time may_lead "
+            " floor group hole impaired installing unsupported_reason leaving serving log_time may_lead "
             "node now origin removed restoring settings"
             " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
             "promised_until hurries_until "
@@ -268,7 +268,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(
             Progress,
             "next_index heard_at match_index mode probing loading offered offered_round impaired full unfit acked_round"
-            " promised_at moved_at inflight_bytes versions origin",
+            " promised_at moved_at inflight_bytes versions origin serving",
             applied=_STATELESS,  # only shown to people
             digest=_STATELESS,
             inflight=_DEQUE,

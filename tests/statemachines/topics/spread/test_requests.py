@@ -5,13 +5,21 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from raftlog.core.entry import Command
+from raftlog.machine.calls import encode_call
+from raftlog.server.access import Access, AccessRole, Permit
+from raftlog.server.access.caller import Caller
 from statemachines.topics import Topics
+from statemachines.topics.consumer_groups import Committed, Reader
 from statemachines.topics.errors import Code
+from statemachines.topics.instructions import Delivery
+from statemachines.topics.kafka.group_requests import GroupRequests
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.record_requests import RecordRequests
 from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.transaction_requests import TransactionAdmin
-from statemachines.topics.outboxes import transaction_subject
+from statemachines.topics.messages import Commit
+from statemachines.topics.outboxes import Leader, transaction_subject
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.integration.spreading.copier import TRANSACTIONAL, running
@@ -19,8 +27,8 @@ from tests.raftlog.server.services.test_gateway import own_node_at
 from tests.statemachines.topics.kafka.test_fetch_sessions import FETCH
 from tests.statemachines.topics.raw_client import through_wire
 from tests.statemachines.topics.record_batches import batch
-from tests.support.cluster import cluster_test, leader_of
-from tests.support.placement import add_attached, group_leader
+from tests.support.cluster import cluster_test, leader_of, run_cluster
+from tests.support.placement import add_attached, group_leader, hosts_of
 
 pytestmark = pytest.mark.medium
 
@@ -102,3 +110,73 @@ async def test_a_backlog_in_one_group_does_not_starve_another(world):
             for part in response["topics"][0]["partitions"]:
                 offsets[part["partition"]] += bool(part["records"])
         assert offsets[waiting] > 0
+
+
+@cluster_test(machine=Topics)
+async def test_a_transaction_whose_producer_id_changes_is_not_complete_early(world, monkeypatch):
+    monkeypatch.setattr("statemachines.topics.transactions._LAST_EPOCH", 0)
+    async with record_leader(world) as (_, claim):
+        home = Routing(own_node_at(world, leader_of(world), 0))
+        await home.node.call(0, Topics.add_to_transaction, claim, [("t", 7)], None)
+        ended = await home.node.call(0, Topics.end_transaction, claim, 0, commit=True, renew=True)
+        assert ended.producer != claim.producer
+        for state in "PrepareCommit", "CompleteCommit":
+            with monkeypatch.context() as patch:  # the list of groups may also lag behind the home
+                patch.setattr(type(home.node), "attached_groups", 0)
+                (described,) = (await TransactionAdmin(home).describe({"ids": ["till"]}))["transactions"]
+            assert described["state"] == state
+            await home.courier.wait_for(transaction_subject(claim.id))
+
+
+@pytest.mark.parametrize("level", [9, 10])
+def test_an_undelivered_marker_delays_only_the_offsets_of_its_transaction(level):
+    async def scenario(world):
+        async def fetch(*partitions, stable):
+            topics = [{"name": "t", "partitions": partitions}] if partitions else None
+            request = {"version": 7, "group": "g", "topics": topics, "stable": stable}
+            response = await GroupRequests(home, ChangeNotifier()).committed(request)
+            return response.get("error") or [
+                part.get("error") or part["offset"] for part in response["topics"][0]["partitions"]
+            ]
+
+        async with record_leader(world) as (_, claim):
+            await asyncio.sleep(15)  # the home moves to its final leader
+            home = Routing(own_node_at(world, leader_of(world), 0))
+            plain, held = ([Commit("t", at, Committed(500 + at, -1, ""))] for at in (0, 1))
+            await home.node.call(0, Topics.commit, "g", "", -1, None, plain)
+            await home.node.call(0, Topics.add_to_transaction, claim, [("t", 7)], "g")
+            await home.node.call(0, Topics.commit_in_transaction, claim, 0, Reader("g", "", -1, None), held)
+            holder = next(host for host in hosts_of(world, 1) if host is not leader_of(world))
+            world.network.isolate(holder.name, [host.name for host in world.hosts if host is not holder])
+            await home.node.call(0, Topics.end_transaction, claim, 0, commit=True)
+            loading, unstable = Code.COORDINATOR_LOAD_IN_PROGRESS, Code.UNSTABLE_OFFSET_COMMIT
+            assert await fetch(0, stable=False) == ([500] if level == 10 else loading)
+            assert await fetch(stable=True) == [500 if level == 10 else unstable, unstable]
+            assert await fetch(1, stable=False) == loading
+            world.network.heal()
+            await asyncio.sleep(5)
+            assert await fetch(0, 1, stable=True) == [500, 501]
+
+    run_cluster(scenario, machine=Topics, level=level)
+
+
+@pytest.mark.parametrize("role", ["write", "write:topics", "admin"])
+@cluster_test(machine=Topics)
+async def test_only_administrators_may_send_the_commands_of_delivery(world, tmp_path, role):
+    (records,) = await add_attached(world, "topics", RecordGroup, 1, replicas=3)
+    await asyncio.sleep(2)
+    (path := tmp_path / "access.toml").write_text(f'["{role}"]\nnames = ["shop"]\n')
+    permit = Permit(Access(path), Caller(frozenset({"shop"})))
+    dispatcher = leader_of(world).server.context.dispatcher
+    for group, body in (
+        (0, encode_call(Topics.announce_leader, 1, Leader(), {})),
+        (0, encode_call(Topics.confirm_instructions, {})),
+        (0, encode_call(Topics.begin_checkpoint)),
+        (0, b"\x92\xb0begin_checkpoint\xa1\xff"),  # with an extra argument that is not UTF-8
+        (records, encode_call(RecordGroup.follow, Delivery(0, []))),
+    ):
+        error = dispatcher.rejection(group, AccessRole.WRITE, body, permit)
+        assert error is None if role == "admin" else "needs the role admin" in str(error)
+        commands = [Command(0, 0, 0, 1, 1, each) for each in (encode_call(Topics.expire), body)]
+        rejected = dispatcher.rejections(group, AccessRole.WRITE, commands, permit, 100)
+        assert list(rejected) == ([] if role == "admin" else [1])
