@@ -48,7 +48,7 @@ from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Result
-from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
@@ -347,13 +347,19 @@ class Replica:
         self, machine: int, body: bytes, ask_again: Ask | None = None, caller: QueryCaller = PATIENT_CALLER
     ) -> Answer:
         """Run a query against the current state, or return the error reply from `query_refusal`."""
-        return self.query_refusal() or self.apply_queue.queries.ask(machine, body, ask_again, caller)
+        return self.query_refusal(is_users=machine == MACHINE) or self.apply_queue.queries.ask(
+            machine, body, ask_again, caller
+        )
 
-    def query_refusal(self) -> Result | None:
+    def query_refusal(self, *, is_users: bool = False) -> Result | None:
         """Return an error reply if the state is fenced, restoring, stopped or in use, or None if queries may run."""
         if reason := self.raft.state.fence.reason:
             return self._errors.fenced(reason)
-        if not self.apply_queue.can_serve or self.apply_queue.running or not self.deployer.marks.is_verified:
+        # Without a leader to redirect to, a full disk still allows the user's queries that need no read index.
+        is_readable = self.apply_queue.can_serve or (
+            is_users and self.raft.leader is None and self.apply_queue.has_stopped_intact
+        )
+        if not is_readable or self.apply_queue.running or not self.deployer.marks.is_verified:
             return self._errors.cannot_apply()
         return None
 

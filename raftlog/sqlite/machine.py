@@ -177,6 +177,13 @@ class SqlMachine(Machine):
         try:
             run = functools.partial(super().apply, command)
             return self.db.command(run, context, _should_roll_back, size=len(command))
+        except LocalFailure as failure:
+            # The database's time advances with the command's changes, and an open transaction may hold some of them.
+            db = self.db
+            failure.is_rolled_back = (
+                is_disk_full(failure) and db.time < context.log_time and not db._connection.raw.in_transaction
+            )
+            raise
         except sqlite3.IntegrityError as error:  # at the end of the transaction
             declared = self.constraint_failed(error)
             if not isinstance(declared, MachineError):

@@ -51,6 +51,9 @@ class LocalFailure(BaseException):
     This is not an `Exception`, so that `except Exception` in the user's code does not swallow it.
     """
 
+    is_rolled_back = False
+    """Whether the command has certainly left the state unchanged, so that queries may still read the state."""
+
 
 class OtherCode(ApplyStopped):
     """The entry at `index` belongs to other code than the applier's. The state is intact, and may be handed over."""

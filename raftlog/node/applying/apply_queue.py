@@ -328,6 +328,15 @@ class ApplyQueue:
         return is_own and not self.stopped and self.applied >= self.max_applied
 
     @property
+    def has_stopped_intact(self) -> bool:
+        """Whether the disk has stopped applying, and the user's state is exactly that after the entry `applied`."""
+        stop = self._stop
+        if stop is None or stop is not self.applier.stopped or stop.ordinal or self._halt_reason:
+            return False
+        is_newest = self._awaited is None and self._followed is None and self.applied >= self.max_applied
+        return is_newest and isinstance(stop.cause, LocalFailure) and stop.cause.is_rolled_back
+
+    @property
     def can_capture(self) -> bool:
         """Whether no entry is half applied, so that the state may be captured."""
         return self.can_serve and self._slice is None and not self.running and self._current_entry is None

@@ -7,13 +7,27 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import CallFailed, Context, Kind, LeaderView, SqlMachine, command, encode_call, query
+from raftlog import (
+    CallFailed,
+    Context,
+    Kind,
+    LeaderView,
+    Level,
+    LocalFailure,
+    SqlMachine,
+    command,
+    encode_call,
+    query,
+)
+from raftlog.core.ids import META_GROUP
+from raftlog.node.applying.apply_queue import REBUILD_DELAY, ApplyQueue
 from raftlog.sqlite import disk_space
 from statemachines.sql import Sql, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at
 from tests.support.cluster import cluster_test
+from tests.support.logs import Log, sessionless
 
 SCHEMA = """
     create table parent (id integer primary key); insert into parent values (1);
@@ -152,6 +166,15 @@ class Cramped(Sql):
     def _why_too_large(self, command):
         return NO_SPACE if "dry run" in FULL else ""
 
+    @command
+    def fill(self) -> None:
+        self.db.defer_foreign_keys()  # gets its own transaction, like any large write
+        self.db.execute(INSERT, ["huge"])
+        if "apply" in FULL:
+            error = sqlite3.OperationalError("database or disk is full")
+            error.sqlite_errorcode = sqlite3.SQLITE_FULL
+            raise LocalFailure(str(error)) from error
+
 
 @PLACES
 @cluster_test(machine=Cramped)
@@ -172,3 +195,45 @@ async def test_a_rejected_command_is_retried_until_it_fits(world, place):
             ["small"],
             ["huge"],
         ]
+
+
+@PLACES
+@cluster_test(machine=Cramped)
+async def test_an_unforeseen_write_leaves_local_reads_and_resumes(world, place):
+    read = Sql.select, [Statement("select who from t")]
+    async with client_at(world, place, "a") as client:
+        await client.call(Sql.execute, [Statement(INSERT, ["small"])])
+        FULL.add("apply")
+        try:
+            waiting = asyncio.create_task(client.options(deadline=60).call(Cramped.fill))
+            await asyncio.sleep(3)
+            for _ in range(4):
+                with pytest.raises(CallFailed, match="disk is full"):
+                    await client.options(deadline=2).call(*read)
+                assert (await client.options(level=Level.LOCAL).call(*read))[0].rows == [["small"]]
+        finally:
+            FULL.clear()
+        await waiting
+        assert (await client.call(*read))[0].rows == [["small"], ["huge"]]
+
+
+def test_the_rebuild_after_a_full_disk_names_the_disk():
+    clock, runner = SimpleNamespace(monotonic=lambda: 0), SimpleNamespace(run=lambda work, _: work() or True)
+    queue = ApplyQueue(Cramped, META_GROUP, clock, lambda *_: None, runner)
+    calls = execute("create table t (who)"), (Cramped.fill,)
+    entry = Log().entry(*(sessionless(encode_call(*call)) for call in calls))
+
+    def apply():
+        queue.add_entries([entry])
+        queue.step(1 << 60, lambda _: None)
+
+    FULL.add("apply")
+    try:
+        apply()
+    finally:
+        FULL.clear()
+    assert not queue.has_stopped_intact  # half of the entry has run
+    assert queue.retry(REBUILD_DELAY)
+    assert "disk is full" in queue.problem
+    apply()
+    assert queue.problem is None
