@@ -4,12 +4,20 @@
 """
 
 import sqlite3
+from collections.abc import Iterable
+from contextlib import suppress
 from typing import cast
 
 import msgspec
 
 from raftlog import Context, Database, MachineError, Result, SqlMachine, command, query
-from statemachines.sql.change_recorder import ChangeRecorder, add_triggers, record_removal, remove_triggers
+from statemachines.sql.change_recorder import (
+    ChangeRecorder,
+    add_triggers,
+    has_outdated_triggers,
+    record_removal,
+    remove_triggers,
+)
 from statemachines.sql.errors import SqlError
 from statemachines.sql.subscribers import (
     INTERNAL_TABLES,
@@ -24,6 +32,7 @@ from statemachines.sql.subscribers import (
     subscribers,
 )
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, row_bytes
+from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL
 
 _FIND_TABLE = """
     select 1 from sqlite_schema where lower(name) = ? and type = 'table' and sql not like 'create virtual%'
@@ -117,6 +126,8 @@ class FollowedTables(SqlMachine):
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command, then enforce the limit on retained changes and wake the waiting subscribers."""
+        if context.level >= EXACT_CAPTURE_LEVEL and not self._recorder.has_current_triggers:
+            self._upgrade_triggers(context)
         result = super().apply(command, context)
         if self.db.is_recorded:
             first, last = self.db.query(lambda: retained_range(self.db), limits_files=False)
@@ -124,6 +135,11 @@ class FollowedTables(SqlMachine):
                 self.db.command(lambda _: self._evict_slowest_subscriber(), context)
             self._recorder.wake(last)
         return result
+
+    def restore(self, chunks: Iterable[bytes], version: int) -> None:
+        super().restore(chunks, version)
+        if self.db.recorder is not None:
+            self._recorder.forget_schema()
 
     def _open_database(self) -> Database:
         db = super()._open_database()
@@ -150,6 +166,20 @@ class FollowedTables(SqlMachine):
             add_triggers(self.db)
         except sqlite3.OperationalError as error:
             raise SqlError(str(error), 0) from error
+
+    def _upgrade_triggers(self, context: Context) -> None:
+        """Replace the triggers of earlier feature levels. The state alone decides, so all replicas do so together."""
+
+        def renew(_: Context) -> None:
+            with self._recorder.paused():
+                self._renew_triggers()
+
+        db = self.db
+        db.end_trial()
+        with suppress(SqlError):  # the next command tries again, as it would on a restarted node
+            if db.is_recorded and db.query(lambda: has_outdated_triggers(db), limits_files=False):
+                db.command(renew, context)
+            self._recorder.has_current_triggers = True
 
     def _record_removal(self) -> None:
         """Record a delete for every row of the followed tables, before `load` replaces all tables."""

@@ -6,23 +6,24 @@ every schema change.
 
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 from raftlog import AnswerLater, Database
-from statemachines.sql.links.sources import add_source_triggers, recorded_sources
+from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
 from statemachines.sql.subscribers import (
     DELETE,
-    INSERT,
     INTERNAL_TABLES,
-    UPDATE,
     followed_tables,
     layout_id,
     old_and_new_columns,
 )
+from statemachines.sql.trigger_bodies import STORED_ROW, trigger_bodies
 from statemachines.sql.values import quoted
+from statemachines.sql.write_graph import WriteGraph, is_capture_exact
 
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
+_OWN_TRIGGERS = "from sqlite_schema where type = 'trigger' and name like 'raftlog~_changes~_%' escape '~'"
 WAIT_SECONDS = 5.0
 """How long a subscriber's long poll waits for a change before it returns an empty page."""
 
@@ -37,6 +38,11 @@ class ChangeRecorder:
 
     def __init__(self) -> None:
         self._is_paused = False
+        self._is_inspected = False
+        self._may_replace_indirectly = False
+        """False only if no trigger inherits `or replace`. Never reset, because a schema change can be rolled back."""
+        self.has_current_triggers = False
+        """Whether `has_outdated_triggers` is known to be false."""
         self._waiting: dict[str, tuple[Callable[[], object], int]] = {}
         """For each waiting subscriber: its wake-up callback, and the last position when it began to wait."""
         self._timed_out = set[str]()
@@ -47,13 +53,27 @@ class ChangeRecorder:
         if self._is_paused:
             return work()
         statement = db.classify(sql)
-        if statement.changes_schema:
-            return self._change_schema(db, sql, work)
-        if statement.replaces_rows:
-            # SQLite fires delete triggers for replaced rows only if recursive triggers are on.
-            with db.recursive_triggers():
-                return work()
-        return work()
+        is_exact = is_capture_exact(db)
+        if is_exact and not self._is_inspected:
+            self._inspect(db)
+        elif not is_exact:
+            self.forget_schema()
+        # SQLite fires delete triggers for replaced rows only if recursive triggers are on.
+        replaces = statement.replaces_rows
+        if is_exact and self._may_replace_indirectly and statement.table:
+            replaces |= self._replaces_indirectly(db, statement.table.lower())
+        try:
+            with db.recursive_triggers() if replaces else nullcontext():
+                return self._change_schema(db, sql, work) if statement.changes_schema else work()
+        except sqlite3.IntegrityError as error:
+            is_raised = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CONSTRAINT_TRIGGER
+            if is_exact and is_raised and statement.changes_rows:
+                self._recover_from_failure(db, statement.table.lower())
+            raise
+
+    def forget_schema(self) -> None:
+        """Inspect the schema again before it is next needed, because it may have changed by other rules or means."""
+        self._is_inspected = self.has_current_triggers = False
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -95,19 +115,67 @@ class ChangeRecorder:
             )
         with self.paused():
             with db.part():
-                remove_triggers(db)
-                work()
+                if is_capture_exact(db) and (statement := db.classify(sql)).words[:2] == ("drop", "table"):
+                    # The drop's foreign key actions change other tables, whose triggers must record that.
+                    remove_triggers(db, statement.table)
+                    work()
+                    remove_triggers(db)
+                else:
+                    remove_triggers(db)
+                    work()
                 add_triggers(db)
+            if is_capture_exact(db):
+                self._inspect(db)
             # Leaving `part` has closed the statement's cursor. A no-op provides an open cursor for the caller.
             return db.execute("drop trigger if exists raftlog_changes_none")
 
+    def _inspect(self, db: Database) -> None:
+        self._may_replace_indirectly |= bool(WriteGraph(db).replaced_indirectly())
+        self._is_inspected = True
 
-def remove_triggers(db: Database) -> None:
-    """Drop all triggers that record changes."""
-    select_triggers = (
-        "select name from sqlite_schema where type = 'trigger' and name like 'raftlog~_changes~_%' escape '~'"
-    )
-    for (name,) in db.execute(select_triggers).fetchall():
+    def _replaces_indirectly(self, db: Database, table: str) -> bool:
+        """Return whether a write to `table` can, through triggers, replace a recorded row by a row with another key."""
+        if not (replaced := WriteGraph(db).replaced_indirectly(table)):
+            return False
+        select = f"""
+            select tbl_name {_OWN_TRIGGERS} and exists (
+                select 1 from pragma_index_list(tbl_name) list, pragma_index_xinfo(list.name) part
+                where list."unique" and part.key and (list.origin != 'pk' or lower(part.coll) != 'binary')
+            )
+        """
+        with self.paused():
+            return any(name.lower() in replaced for (name,) in db.execute(select).fetchall())
+
+    def _recover_from_failure(self, db: Database, table: str) -> None:
+        """Start a new snapshot of each source in which a failed statement may have left an unrecorded change."""
+        is_rolled_back = not db.execute_internal("").connection.in_transaction
+        if is_rolled_back or not (tables := WriteGraph(db).interruptible(table)):
+            return
+        with self.paused(), db.part():
+            sources = [source for source in recorded_sources(db) if source.name.lower() in tables]
+            for source in sources:
+                request_snapshot(db, source)
+            if sources:
+                remove_triggers(db)
+                add_triggers(db)
+
+
+def reentrant_tables(db: Database, tables: set[str]) -> set[str]:
+    """Return those of the lower-case `tables` whose triggers must read the stored rows (see `trigger_bodies`)."""
+    return set(filter(WriteGraph(db).is_reentrant, tables)) if is_capture_exact(db) else set()
+
+
+def has_outdated_triggers(db: Database) -> bool:
+    """Return whether a reentrant table still has the triggers of an earlier feature level."""
+    select = f"select tbl_name {_OWN_TRIGGERS} group by 1 having not max(instr(sql, ' {STORED_ROW} where '))"
+    graph = WriteGraph(db)
+    return any(graph.is_reentrant(table.lower()) for (table,) in db.execute_internal(select).fetchall())
+
+
+def remove_triggers(db: Database, table: str | None = None) -> None:
+    """Drop the triggers that record changes: those of one table, or all."""
+    condition = "" if table is None else f" and tbl_name = {quoted(table, chr(39))} collate nocase"
+    for (name,) in db.execute(f"select name {_OWN_TRIGGERS}{condition}").fetchall():
         db.execute(f"drop trigger {name}")
 
 
@@ -119,24 +187,18 @@ def add_triggers(db: Database) -> None:
     """
     followed = followed_tables(db)
     sources = recorded_sources(db)
-    reject_hidden_replacements(db, followed | {source.name.lower() for source in sources})
+    recorded = followed | {source.name.lower() for source in sources}
+    reject_hidden_replacements(db, recorded)
+    reentrant = reentrant_tables(db, recorded)
     for source in sources:
-        add_source_triggers(db, source)
+        add_source_triggers(db, source, is_reentrant=source.name.lower() in reentrant)
     for table, layout, columns in _layouts(db, followed):
-        old_columns, new_columns = old_and_new_columns(columns)
-        for kind, verb, names, values in (
-            (INSERT, "insert", new_columns, _values("new", columns)),
-            (
-                UPDATE,
-                "update",
-                f"{old_columns}, {new_columns}",
-                f"{_values('old', columns)}, {_values('new', columns)}",
-            ),
-            (DELETE, "delete", old_columns, _values("old", columns)),
-        ):
+        bodies = trigger_bodies(
+            db, table, layout, list(map(quoted, columns)), is_reentrant=table.lower() in reentrant
+        )
+        for verb, body in bodies.items():
             db.execute(
-                f"create trigger raftlog_changes_{verb}_{layout} after {verb} on {quoted(table)} begin "
-                f"insert into raftlog_changes (layout, kind, {names}) values ({layout}, {kind}, {values}); end"
+                f"create trigger raftlog_changes_{verb}_{layout} after {verb} on {quoted(table)} begin {body}; end"
             )
 
 
@@ -163,10 +225,6 @@ def _layouts(db: Database, followed: set[str]) -> Iterator[tuple[str, int, list[
                     f"{table} has more than {_MAX_COLUMNS} columns: it cannot be followed"
                 )
             yield table, layout_id(db, table, columns), columns
-
-
-def _values(row: str, columns: list[str]) -> str:
-    return ", ".join(f"{row}.{quoted(name)}" for name in columns)
 
 
 def reject_hidden_replacements(db: Database, followed: set[str]) -> None:

@@ -18,14 +18,8 @@ import msgspec
 from raftlog import Database
 from statemachines.sql.links.columns import ROW_IDS, TableColumns
 from statemachines.sql.links.tables import LinkError, has_links
-from statemachines.sql.subscribers import (
-    DELETE,
-    INSERT,
-    UPDATE,
-    layout_id,
-    old_and_new_columns,
-    retained_range,
-)
+from statemachines.sql.subscribers import layout_id, old_and_new_columns, retained_range
+from statemachines.sql.trigger_bodies import trigger_bodies
 from statemachines.sql.values import MOST_BYTES, quoted
 
 READ, BEGIN, END = 4, 5, 6
@@ -120,20 +114,20 @@ def reset_source(db: Database, source: Source) -> None:
     db.execute("insert or replace into raftlog_subscribers values (?, ?, ?, 0)", (source.id, tables, last))
 
 
-def add_source_triggers(db: Database, source: Source) -> None:
+def request_snapshot(db: Database, source: Source) -> None:
+    """Make the next `add_source_triggers` start a new snapshot, after the changes that are recorded so far."""
+    db.execute("update raftlog_link_sources set layout = 0 where id = ?", (source.id,))
+
+
+def add_source_triggers(db: Database, source: Source, *, is_reentrant: bool) -> None:
     """Create the triggers that record a source's changes. Start a new snapshot if the table's layout has changed."""
     table = _describe(db, source)
     if (layout := layout_id(db, source.id, table.layout)) != source.layout:
         table = table._replace(source=_begin_snapshot(db, source, layout))
     if not table.columns:
         return
-    old_columns, new_columns = old_and_new_columns(table.layout)
-    for kind, verb, names, rows in (
-        (INSERT, "insert", new_columns, ["new"]),
-        (UPDATE, "update", f"{old_columns}, {new_columns}", ["old", "new"]),
-        (DELETE, "delete", old_columns, ["old"]),
-    ):
-        change = f"{table.insert(names)} values ({layout}, {kind}, {', '.join(map(table.values, rows))})"
+    bodies = trigger_bodies(db, source.name, layout, table.columns, is_reentrant=is_reentrant)
+    for verb, change in bodies.items():
         for number, (event, condition, body) in enumerate(
             [(verb, "1", change), *_copy_on_write(table, verb)]
         ):

@@ -1,10 +1,12 @@
 """Parses a topic's record into a `Change` for a table: a plain JSON row, a Debezium change event, or a tombstone."""
 
+from collections.abc import Container
 from decimal import Decimal
 from typing import Any
 
 import msgspec
 
+from statemachines.topics.links.connect_schemas import has_schema
 from statemachines.topics.links.connect_values import (
     DECIMAL,
     Unchanged,
@@ -40,7 +42,7 @@ class Change(msgspec.Struct, gc=False):
     row: Row | None
     """The new row, decoded by the record's schema. None for a deletion or a truncation."""
     old: Row | None
-    """The row before a deletion."""
+    """The row before a deletion or an update."""
     key: bytes | None
     key_fields: Row | None
     """The decoded fields of the key, or None if the key is not a JSON object."""
@@ -61,17 +63,17 @@ class Change(msgspec.Struct, gc=False):
         return [] if names == ["sha256"] and "sha256" not in (self.row or self.old or ()) else names
 
 
-def parse_record(message: Message) -> Change:
-    """Parse a JSON object, a change in Debezium's format, or a tombstone.
+def parse_record(message: Message, columns: Container[str] = ()) -> Change:
+    """Parse a JSON object, a change in Debezium's format, or a tombstone, for a table with these lower-case columns.
 
     Raises:
         RecordRejected: the record has none of these formats.
     """
-    change = Change("", None, None, *_parse_key(message.key))
+    change = Change("", None, None, *_parse_key(message.key, columns))
     if message.value is None:
         return change
     try:
-        payload, schema = _unwrap(message.value)
+        payload, schema = _unwrap(message.value, columns)
     except (ValueError, ArithmeticError, RecursionError) as error:
         raise RecordRejected(f"its value is no JSON: {error}") from None
     fields = field_schemas(schema)
@@ -81,6 +83,8 @@ def parse_record(message: Message) -> Change:
         case None if schema is not None:
             return change
         case {"op": "c" | "r" | "u" as op, "after": dict(row), "source": dict(source)}:
+            if op == "u" and isinstance(old := payload.get("before"), dict):
+                change.old = _decode_row(old, field_schemas(fields.get("before")))
             change.op, change.json_row, fields = op, row, field_schemas(fields.get("after"))
         case {"op": "d", "source": dict(source)}:
             change.op, fields = "d", field_schemas(fields.get("before"))
@@ -113,14 +117,28 @@ def parse_record(message: Message) -> Change:
     return change
 
 
-def _unwrap(data: bytes) -> tuple[Any, Any]:
+def _unwrap(data: bytes, columns: Container[str]) -> tuple[Any, Any]:
     """Return a JSON value, and the schema that Kafka Connect has put around it, or else None."""
     document = _decode(data)
-    if not isinstance(document, dict) or document.keys() != {"schema", "payload"}:
+    if not _is_wrapped(document, columns):
         return document, None
     if DECIMAL.encode() in data:  # a decimal can be a JSON number with more digits than a float has
         document = _decode_exactly(data)
     return document["payload"], document["schema"] or {}
+
+
+def _is_wrapped(document: object, columns: Container[str]) -> bool:
+    """Return whether `schema` and `payload` wrap a value. Without a valid schema, they can be two columns."""
+    if not isinstance(document, dict) or document.keys() != {"schema", "payload"}:
+        return False
+    if has_schema(document):
+        return True
+    if "schema" in columns and "payload" in columns:
+        return False
+    # No column of a link's key holds an object, except for a blob or an infinity.
+    return document["schema"] is None or any(
+        isinstance(part, dict) and list(part) not in (["base64"], ["real"]) for part in document.values()
+    )
 
 
 def _decode_row(row: Row, fields: dict[str, Any]) -> Row:
@@ -129,10 +147,10 @@ def _decode_row(row: Row, fields: dict[str, Any]) -> Row:
     }
 
 
-def _parse_key(key: bytes | None) -> tuple[bytes | None, Row | None]:
+def _parse_key(key: bytes | None, columns: Container[str]) -> tuple[bytes | None, Row | None]:
     """Return a key without the schema around a single value, and its fields if it is a JSON object."""
     try:
-        payload, schema = _unwrap(key) if key and key.startswith(b"{") else (None, None)
+        payload, schema = _unwrap(key, columns) if key and key.startswith(b"{") else (None, None)
     except (ValueError, ArithmeticError, RecursionError):
         return key, None
     if isinstance(payload, dict):

@@ -25,6 +25,10 @@ _ANNOTATED: dict[type, str] = {
     msgspec.inspect.FloatType: "double",
     msgspec.inspect.BytesType: "bytes",
 }
+_CONNECT_TYPES = (
+    *("int8", "int16", "int32", "int64", "float", "double"),
+    *("boolean", "string", "bytes", "array", "map", "struct"),
+)
 _EXACT_DOUBLES = range(-(1 << 53), 1 << 53)
 _INTEGERS = range(-(1 << 63), 1 << 63)
 
@@ -72,6 +76,15 @@ class TableSchemas:
         fields.append(_field("source", "struct", name="raftlog.Source", fields=_SOURCE_FIELDS))
         fields += _field("op", "string"), _field("ts_ms", "int64")
         return _wrap({"type": "struct", "name": f"{self._name}.Envelope", "fields": fields}, payload)
+
+
+def has_schema(document: object) -> bool:
+    """Return whether decoded JSON is a payload with Kafka Connect's schema, and not two columns with those names."""
+    match document:
+        case {"schema": {"type": str(kind)}, "payload": _, **rest} if not rest:
+            return kind in _CONNECT_TYPES
+        case _:
+            return False
 
 
 def without_schema(value: Any) -> Any:

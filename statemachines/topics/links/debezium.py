@@ -19,7 +19,7 @@ import msgspec
 from statemachines.sql.link_commands import UNAVAILABLE
 from statemachines.sql.links.sources import KEY, ROW_ID, VALUE
 from statemachines.sql.values import Blob, Value
-from statemachines.topics.links.connect_schemas import TableSchemas, without_schema
+from statemachines.topics.links.connect_schemas import TableSchemas, has_schema, without_schema
 from statemachines.topics.links.messages import Message
 
 CONNECTOR = "raftlog"
@@ -150,11 +150,7 @@ def decode_envelope(message: Message) -> Envelope | None:
 def key_names(key: bytes) -> list[str]:
     """Return the field names of a key that `Layout` has made. A hashed key has none."""
     fields = msgspec.json.decode(key)
-    names = list(
-        fields["payload"]
-        if fields.keys() == {"schema", "payload"} and key.startswith(_WRAPPED + b"{")
-        else fields
-    )
+    names = list(fields["payload"] if has_schema(fields) else fields)
     return [] if names == ["sha256"] else names
 
 

@@ -21,13 +21,15 @@ _MURMUR, _SEED, _BITS = 0x5BD1E995, 0x9747B28C, 0xFFFFFFFF
 
 
 class Message(NamedTuple):
-    """The content of a Kafka record, without a partition or an offset."""
+    """The content of a Kafka record, without an offset."""
 
     key: bytes | None
     value: bytes | None
     time: int
     """The record's timestamp in milliseconds."""
     headers: Sequence[tuple[bytes, bytes | None]] = ()
+    destination: int | None = None
+    """The partition to which a link appends the record, if that is not the partition of its key."""
 
     @property
     def size(self) -> int:
@@ -51,7 +53,7 @@ class StoredRecord(NamedTuple):
 def encode_batch(messages: Sequence[Message]) -> bytes:
     """Encode records as an uncompressed batch without a producer id."""
     first, content = messages[0].time, bytearray()
-    for number, (key, value, time, headers) in enumerate(messages):
+    for number, (key, value, time, headers, _) in enumerate(messages):
         body = (
             b"\0"
             + encode_varint(time - first)

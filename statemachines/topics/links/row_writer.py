@@ -5,9 +5,10 @@ it silently.
 """
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from decimal import Decimal
+from enum import IntFlag
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -31,6 +32,10 @@ from statemachines.topics.links.debezium import Row, from_json
 
 _ROW_ID = "rowid"
 """The only key field that a table without a primary key accepts."""
+_UNRELATED_KEYS = (
+    "the keys of some records differ from the primary keys of their rows, so the table can keep outdated rows or "
+    "lose others: give the table the primary key that the records have as their key"
+)
 _INTEGERS = range(-(1 << 63), 1 << 63)
 _AFFINITIES = (("INT", "integer"), *((part, "text") for part in ("CHAR", "CLOB", "TEXT")), ("BLOB", ""))
 """SQLite's type affinity rules in order: a substring of the declared type, and the affinity ("" for any)."""
@@ -44,6 +49,17 @@ _NUMBER = re.compile(r"\s*[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:e[+-]?\d+)?\s*", re.ASC
 _decode = msgspec.json.Decoder(float_hook=parse_float).decode
 _encode = msgspec.json.Encoder(enc_hook=lambda number: msgspec.Raw(number.text)).encode
 """A JSON encoder that writes each `LongNumber` with all its digits."""
+
+
+class KeyUse(IntFlag):
+    """How the keys of a topic's records have named their rows so far. The values are stored."""
+
+    PLAIN = 1
+    """The key `"a"` or `1` is that text, with any quotes."""
+    JSON = 2
+    """The key `"a"` is the text a, and the key `1` is a number."""
+    UNRELATED = 4
+    """A record's key has named another row than its value did."""
 
 
 class NeedsAlteration(Exception):
@@ -72,12 +88,16 @@ class RowWriter:
         *,
         create: bool,
         check: Callable[[Row], str | None] | None,
+        key_use: int = 0,
     ) -> None:
         """Create a writer. `table` is None for a missing table. `check` returns why a row is invalid, or None."""
         self._name = quoted(name)
         self._table = table
         self._create = create
         self._check = check
+        self.key_use = KeyUse(key_use)
+        self.warning = ""
+        """The reason why the table may differ from the topic although no record was rejected."""
         columns = table.columns if table else []
         self._columns = {column.name.lower(): (column, _affinity(column.type)) for column in columns}
         self._keys = tuple(table.keys) if table else ()
@@ -88,6 +108,11 @@ class RowWriter:
         """Whether the link created the table, and may therefore change its primary key."""
         self_reference = rf"""\breferences\s*["'`\[]?{re.escape(name)}\b"""
         self.refers_to_itself = bool(re.search(self_reference, definition, re.IGNORECASE))
+
+    @property
+    def columns(self) -> Container[str]:
+        """The names of the table's columns, in lower case."""
+        return self._columns
 
     def has_key(self, names: Sequence[str]) -> bool:
         """Return whether the table identifies its rows by exactly these fields of a key."""
@@ -115,7 +140,7 @@ class RowWriter:
             )
         # Find the primary key. Deletions and updates need a key that identifies exactly one row.
         values = {} if row is None else self._values(row, change)
-        key = self._key(change, values or self._values(_only(change.old or {}, self._keys), change))
+        key, *alternatives = self._identify(change, values) or [{}]
         if not key and (row is None or change.op == "u"):
             names = ", ".join(self._keys) or _ROW_ID
             raise RecordRejected(
@@ -124,7 +149,12 @@ class RowWriter:
         if None in key.values() and (row is None or change.op == "u"):
             raise RecordRejected("its primary key has a null, which does not identify one row")
         if row is None:
-            return RowStatement(f"delete from {self._name} where {_matching(key)}", list(key.values()))
+            return self._delete(change, key, alternatives)
+        if change.old and not self.has_key(change.key_names):
+            with suppress(RecordRejected):
+                old_key = self._values(_only(change.old, self._keys), change)
+                if any(value not in (None, key.get(name)) for name, value in old_key.items()):
+                    self.warning = _UNRELATED_KEYS
         if unchanged := [name for name, value in row.items() if isinstance(value, Unchanged)]:
             return self._update(values, key, unchanged[0])
         # Everything else is an upsert, which may first have to evict stale rows with the same unique values.
@@ -144,6 +174,20 @@ class RowWriter:
         if not names:
             raise RecordRejected("it has no fields of which to make a table")
         return f"create table {self._name} ({_listed(names)}{f', primary key ({_listed(keys)})' if keys else ''})"
+
+    def _delete(
+        self, change: Change, key: dict[str, Value], alternatives: list[dict[str, Value]]
+    ) -> RowStatement:
+        """Build the statement that deletes the row with `key`, or else the row with the alternative key."""
+        condition, values, rule = _matching(key), list(key.values()), Rule()
+        if alternatives:
+            (name,) = map(quoted, key)
+            condition = f"{name} is coalesce((select {name} from {self._name} where {condition}), ?)"
+            values += alternatives[0].values()
+        if KeyUse.UNRELATED in self.key_use and not change.old:
+            self.warning = _UNRELATED_KEYS
+            rule = Rule(if_missing=f"it deletes no row; {_UNRELATED_KEYS}")
+        return RowStatement(f"delete from {self._name} where {condition}", values, rule)
 
     def _update(self, values: dict[str, Value], key: dict[str, Value], unchanged: str) -> RowStatement:
         """Build the statement that keeps the stored values of columns which the record leaves out."""
@@ -171,10 +215,31 @@ class RowWriter:
                 values[column.name] = _convert(decoded, column, affinity)
         return values
 
-    def _key(self, change: Change, values: dict[str, Value]) -> dict[str, Value]:
-        """Return the primary key of a change, from its row or else from the record key. Return {} if neither has it."""
-        if self._keys and all(name in values for name in self._keys):
-            return {name: values[name] for name in self._keys}
+    def _identify(self, change: Change, values: dict[str, Value]) -> list[dict[str, Value]]:
+        """Return the primary key of the row that a record or a tombstone is about, or [] if it names no row.
+
+        A row that has its primary key shows how the producer writes keys, and a key that comes alone is read in the
+        same way. Unless the rows have shown exactly one way, the result has both readings, the plain one first.
+        """
+        if change.row is None:
+            values = self._values(_only(change.old or {}, self._keys), change)
+        own = {name: values[name] for name in self._keys if name in values}
+        if own and len(own) == len(self._keys):
+            if not change.is_from_link:
+                with suppress(RecordRejected):  # a tombstone with this key is rejected too
+                    if readings := self._read_key(change, {}):
+                        self.key_use |= next(
+                            (use for use in readings if readings[use] == own), KeyUse.UNRELATED
+                        )
+            return [own]
+        readings = self._read_key(change, own)
+        uses = [use for use in readings if use in self.key_use] or list(readings)
+        if uses and change.row is not None:
+            self.key_use |= uses[0]
+        return [readings[use] for use in uses]
+
+    def _read_key(self, change: Change, own: dict[str, Value]) -> dict[KeyUse, dict[str, Value]]:
+        """Return each primary key that a record's key can stand for. `own` has the parts that the row gives."""
         key, fields = change.key, change.key_fields
         if not self._keys:
             row_id = self._table and self._table.row_id
@@ -183,12 +248,18 @@ class RowWriter:
                     raise RecordRejected(
                         "the table has the columns rowid, _rowid_ and oid, which hide the ids of its rows"
                     )
-                return {row_id: _convert(fields[_ROW_ID], Column(_ROW_ID, "integer", True, False), "integer")}
+                number = _convert(fields[_ROW_ID], Column(_ROW_ID, "integer", True, False), "integer")
+                return {KeyUse.PLAIN: {row_id: number}}
             return {}
         if fields is None and key is not None and len(self._keys) == 1:
-            fields = {self._keys[0]: _scalar_key(key, self._columns[self._keys[0].lower()][1])}
-        key_values = self._values(_only(fields or {}, self._keys), change) | _only(values, self._keys)
-        return key_values if len(key_values) == len(self._keys) else {}
+            (name,) = self._keys
+            plain = self._values({name: _scalar_key(key, self._columns[name.lower()][1])}, change)
+            with suppress(ValueError, ArithmeticError, RecursionError, RecordRejected):
+                if (decoded := self._values({name: _decode(key)}, change)) not in (plain, {name: None}):
+                    return {KeyUse.PLAIN: plain, KeyUse.JSON: decoded}
+            return {KeyUse.PLAIN: plain}
+        key_values = self._values(_only(fields or {}, self._keys), change) | own
+        return {KeyUse.PLAIN: key_values} if len(key_values) == len(self._keys) else {}
 
     def _make_upsert(self, names: tuple[str, ...], keys: tuple[str, ...]) -> str:
         if not names:

@@ -81,6 +81,8 @@ class Offsets(msgspec.Struct, frozen=True):
     """Whether the table is missing, and the records from `next` on suffice to create and fill it."""
     time: int = 0
     """The log time of the topics at the last delivery, in milliseconds."""
+    key_use: int = 0
+    """The `KeyUse` of the records so far."""
 
 
 class _KeyChange(Exception):
@@ -99,6 +101,7 @@ class TableSink(Worker[FillLink, Cursor]):
     """
 
     cursor_type = Cursor
+    _offsets = Offsets()
     _reported_before: set[tuple[int, int]] | None = None
     _announced_key: Sequence[str] = ()
     """The last `Origin.next_key` that was handled."""
@@ -163,7 +166,9 @@ class TableSink(Worker[FillLink, Cursor]):
             raise LinkBlocked(
                 f"{link.machine} has no table {link.table}: create it, or have the connector do so (--create)"
             )
-        self._writer = RowWriter(link.table, self._table, create=link.create, check=self._check)
+        self._writer = RowWriter(
+            link.table, self._table, create=link.create, check=self._check, key_use=self._offsets.key_use
+        )
 
     async def _refill_if_dropped(self) -> None:
         """Rewind to the start of the topic if the table was dropped together with rows already delivered.
@@ -287,12 +292,12 @@ class TableSink(Worker[FillLink, Cursor]):
         try:
             if record.damage:
                 raise RecordRejected(record.damage)
-            self._note_source(change := parse_record(record.message))
+            self._note_source(change := parse_record(record.message, self._writer.columns))
             if change.op == "t":
                 await self._check_truncation()
             if (statement := self._row_statement(change)) is None:
                 return None
-            if statement.rule.if_missing and not self._has_exact_copies:
+            if statement.rule.if_missing and change.row is not None and not self._has_exact_copies:
                 raise RecordRejected(
                     "it leaves out an unchanged value, which works once all nodes are upgraded"
                 )
@@ -415,6 +420,8 @@ class TableSink(Worker[FillLink, Cursor]):
             next=old_offsets.next | offsets,
             delivered=old_offsets.delivered + count,
             time=self._now or old_offsets.time,
+            key_use=int(self._writer.key_use),
+            warning=self._writer.warning or old_offsets.warning,
         )
 
     async def _send(self, offsets: Offsets, **content: Any) -> int:

@@ -10,7 +10,7 @@ import sqlite3
 from collections.abc import AsyncIterable, AsyncIterator, Iterable, Sequence
 from contextlib import closing
 from itertools import takewhile
-from typing import Any, Literal, TypeAlias, cast
+from typing import Any, Literal, NamedTuple, cast
 
 import msgspec
 
@@ -33,16 +33,25 @@ from statemachines.topics.links.debezium import (
     encode_change,
     key_names,
 )
-from statemachines.topics.links.messages import Message, StoredRecord
+from statemachines.topics.links.messages import Message, StoredRecord, partition_of
 from statemachines.topics.links.worker import UNSTORED_POSITIONS, RecordBuffer, Worker
 from statemachines.topics.machine import Topics
 
-Correction: TypeAlias = tuple[bytes, Row | None, Row | None]
-"""A record key, its row according to the topic, and its row according to the table. None means no row."""
 _MAX_UNDONE_BYTES = 64 << 20
 """The maximum bytes of records to revert in memory after a restore. Beyond that, a new snapshot is taken."""
 _CONFIRM_SECONDS = 30.0
+_FORGET = "delete from live where key = ? and part = ?"
 _NULL_KEY = "a row has a null in its primary key: such rows can share a key, so copies refuse their changes"
+
+
+class Correction(NamedTuple):
+    """A record key, its row according to the topic, and its row according to the table. None means no row."""
+
+    key: bytes
+    before: Row | None
+    after: Row | None
+    former_partition: int | None = None
+    """The partition that has the row, if the key now belongs to another partition."""
 
 
 class Cursor(msgspec.Struct, frozen=True):
@@ -190,7 +199,7 @@ class TableSource(Worker[TableLink, Cursor]):
 
         A later deletion could remove a row of the snapshot from a copy: `{"id": 1}` and `{"id": 1, "shop": 7}` are two
         keys in the topic, but one row in a table. If the table changed again before the snapshot was complete, delete
-        only the keys with other fields, so that the topic never has live keys of two kinds.
+        only the keys with other fields or in other partitions, so that the topic never has live keys of two kinds.
         """
         is_complete = False
 
@@ -216,7 +225,9 @@ class TableSource(Worker[TableLink, Cursor]):
         deletions = (
             correction
             async for correction in missing
-            if is_complete or key_names(correction[0]) != layout.key_names
+            if is_complete
+            or correction.former_partition is not None
+            or key_names(correction.key) != layout.key_names
         )
         await self._correct(
             deletions, self._origin(self.cursor.began, commit, reason="missing"), layout.key_names
@@ -329,14 +340,14 @@ class TableSource(Worker[TableLink, Cursor]):
     ) -> None:
         """Append corrections without moving the cursor. A later worker sees in the topic which corrections are done."""
         buffer, self._now = RecordBuffer(self), self.log_time
-        async for key, before, after in corrections:
+        async for key, before, after, partition in corrections:
             record_origin = msgspec.structs.replace(origin, unavailable=[])
             if next_key and key_names(key) not in ([], next_key):
                 record_origin.next_key = list(next_key)
             messages = self._change(key, before, after, record_origin, self.max_record_bytes)
             if not buffer.has_room(messages):
                 await buffer.send(self.cursor)
-            buffer.add(messages)
+            buffer.add([message._replace(destination=partition) for message in messages])
         await buffer.send(self.cursor)
 
     async def _confirm(self, source: Source) -> None:
@@ -376,14 +387,22 @@ async def missing_rows(
 
     The snapshot began at the offsets `ends`. `undelivered` yields its keys that are not in the topic yet. It is
     exhausted before the first deletion.
+
+    Compaction works within a partition. So before a snapshot is delivered, the rows that an earlier link with fewer
+    partitions has left in other partitions are deleted there too.
     """
+    partitions = worker.state.partitions
     bounds = await worker.bounds(worker.link.topic)
-    earlier = [(at, bounds[at].start, end) for at, end in enumerate(ends) if bounds[at].start < end]
+    earlier = [
+        (at, bounds[at].start, end) for at, end in enumerate(ends[:partitions]) if bounds[at].start < end
+    ]
     if not earlier:
         return
     with closing(sqlite3.connect("")) as keys:  # spills to a temporary file if there are many keys
         # Pass 1: find the last record of each key that was live before the snapshot.
-        keys.execute("create table live (key blob primary key, part integer, at integer) without rowid")
+        keys.execute(
+            "create table live (key blob, part integer, at integer, primary key (key, part)) without rowid"
+        )
         for span in earlier:
             async for records in worker.scan(*span):
                 last = {record.message.key: record for record in records if record.message.key is not None}
@@ -396,7 +415,7 @@ async def missing_rows(
                 _forget(keys, records)
         if undelivered is not None:
             async for snapshot_keys in undelivered:
-                keys.executemany("delete from live where key = ?", zip(snapshot_keys))
+                keys.executemany(_FORGET, ((key, partition_of(key, partitions)) for key in snapshot_keys))
         # Pass 3: reread the remaining records, because a deletion carries the old row.
         find = "select 1 from live where key = ? and part = ? and at = ?"
         for span in earlier if keys.execute("select 1 from live").fetchone() else ():
@@ -410,7 +429,11 @@ async def missing_rows(
                         and (envelope := _envelope(worker, record)) is not None
                         and envelope.after is not None
                     ):
-                        yield record.message.key or b"", envelope.after, None
+                        key = record.message.key or b""
+                        if record.partition == partition_of(key, partitions):
+                            yield Correction(key, envelope.after, None)
+                        elif undelivered is not None:
+                            yield Correction(key, envelope.after, None, record.partition)
 
 
 async def undone_changes(
@@ -437,6 +460,10 @@ async def undone_changes(
                     continue
                 origin = envelope.source
                 is_lost = origin.position + origin.row > cut and origin.position // EPOCH == cut // EPOCH
+                # After a cascade within the table, the first `before` of a key need not be its committed row.
+                is_continuous = key not in wanted or envelope.before == present[key]
+                if is_lost and not (is_continuous and at == partition_of(key, worker.state.partitions)):
+                    return None
                 if is_lost and key not in wanted:
                     if any(name.startswith("before.") for name in origin.unavailable):
                         return None
@@ -453,7 +480,7 @@ async def _differences(
     latest_first = list(wanted.items())[::-1]
     for key, row in sorted(latest_first, key=lambda key_and_row: key_and_row[1] is not None):
         if repr(present[key]) != repr(row):  # 1 is not 1.0
-            yield key, present[key], row
+            yield Correction(key, present[key], row)
 
 
 def _envelope(worker: Worker[TableLink, Any], record: StoredRecord) -> Envelope | None:
@@ -466,4 +493,4 @@ def _envelope(worker: Worker[TableLink, Any], record: StoredRecord) -> Envelope 
 
 
 def _forget(keys: sqlite3.Connection, records: Iterable[StoredRecord]) -> None:
-    keys.executemany("delete from live where key = ?", ((record.message.key,) for record in records))
+    keys.executemany(_FORGET, ((record.message.key, record.partition) for record in records))

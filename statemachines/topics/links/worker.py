@@ -148,7 +148,8 @@ class Worker(ABC, Generic[L, C]):
         """
         state, by_partition = self.state, defaultdict[int, list[Message]](list)
         for message in messages:
-            by_partition[partition_of(message.key, state.partitions)].append(message)
+            at = message.destination
+            by_partition[partition_of(message.key, state.partitions) if at is None else at].append(message)
         batches = [(at, encode_batch(records)) for at, records in by_partition.items()]
         advance = Advance(state.id, state.step, msgspec.msgpack.encode(cursor), batches, has_seen_marks)
         await self.topics.call(Topics.advance_link, self.link.name, advance)

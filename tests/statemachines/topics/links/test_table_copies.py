@@ -5,12 +5,14 @@ import asyncio
 import msgspec
 import pytest
 
+from raftlog.core.versions import LEVEL
 from statemachines.sql import Sql
 from statemachines.sql.links import sources
+from statemachines.sql.transaction_steps import Step, Transaction
 from statemachines.topics import Topics
 from statemachines.topics.links.messages import encode_batch
 from statemachines.topics.links.table_sink import TableSink
-from tests.statemachines.topics.links.in_process_cluster import FakeLinkCluster
+from tests.statemachines.topics.links.in_process_cluster import FakeLinkCluster, replayed
 
 pytestmark = pytest.mark.virtual_time
 ALL = "select id, name from t order by id, name"
@@ -265,3 +267,124 @@ async def test_a_copy_warns_if_it_may_have_missed_tombstones(hours, monkeypatch)
     hide_compacted(world, monkeypatch)
     await world.settle()
     assert ("delete.retention.ms" in world.status("in").warning) == (hours > 24)
+
+
+SELF_REFERENCE = """
+    create table t (id text not null primary key, name references t on update cascade);
+    insert into t values ('admin', 'admin'), ('ada', 'admin')
+"""
+RENAME = "update t set id = 'root' where id = 'admin'"
+CHILD = """
+    create table t (id integer primary key, name); create table child (id references t on delete cascade);
+    insert into t values (1, 'a'), (2, 'b'); insert into child values (1);
+"""
+INDIRECT_WRITES = {
+    "own key": (SELF_REFERENCE, RENAME),
+    **{
+        f"drop with {action}": (
+            f"""create table parent (id integer primary key); insert into parent values (7);
+            create table t (id integer primary key, name references parent on delete {action});
+            insert into t values (1, 7), (2, null)""",
+            "drop table parent",
+        )
+        for action in ("cascade", "set null", "set default")
+    },
+    "reused key": (
+        f"{CHILD} create trigger g after delete on child begin insert into t values (old.id, 'back'); end",
+        "delete from t",
+    ),
+    "inherited replace": (
+        f"""create table t {UNIQUE}; insert into t values (1, 'a'); create table u (n); create table v (n);
+        create trigger g after insert on u begin replace into v values (1); end;
+        create trigger h after insert on v begin insert into t values (2, 'a'); end""",
+        "insert into u values (1)",
+    ),
+}
+
+
+async def copied(schema, level=LEVEL):
+    world = FakeLinkCluster()
+    world.level = level
+    world.sql(schema)
+    world.groups["sql"].run(Sql.follow, "mirror", ["t"])
+    world.follow()
+    world.fill(create=True)
+    await assert_equal(world)
+    return world
+
+
+@pytest.mark.parametrize("kind", INDIRECT_WRITES)
+async def test_copies_and_subscribers_get_indirect_writes(kind):
+    schema, write = INDIRECT_WRITES[kind]
+    world = await copied(schema)
+    mirror = dict(world.rows(ALL))
+    world.sql(write)
+    await assert_equal(world)
+    for *_, old_id, _, id, name in world.groups["sql"].run(Sql.changes, "mirror", 0).rows:
+        mirror.pop(old_id, None)
+        if id is not None:
+            mirror[id] = name
+    assert mirror == dict(world.rows(ALL))
+
+
+@pytest.mark.parametrize("kind", ["own key", "inherited replace"])
+async def test_replicas_replace_the_triggers_of_an_earlier_level_together(kind):
+    schema, write = INDIRECT_WRITES[kind]
+    world, other = await copied(schema, level=9), await copied(CHILD)
+    world.level = LEVEL
+    for script in (write, "delete from t where id = 'ada'"):
+        chunks, other.groups["sql"].index = world.groups["sql"].copy()
+        other.groups["sql"].machine.restore(chunks, Sql.version)
+        other.time = world.time
+        for each in (world, other):
+            each.sql(script)
+        assert other.groups["sql"].copy() == world.groups["sql"].copy()
+    await assert_equal(world)
+
+
+async def test_a_copy_gets_what_a_failed_cascade_leaves():
+    world = await copied(
+        f"{CHILD} create trigger g after delete on child begin select raise(fail, 'no'); end"
+    )
+    (answer,) = world.groups["sql"].run(Sql.transact, Transaction(1, world.time), [Step("delete from t")])
+    assert answer.failure
+    assert world.rows(ALL) == [[2, "b"]]
+    await assert_equal(world)
+
+
+async def test_a_new_link_moves_rows_to_the_partitions_of_a_grown_topic():
+    world = source(KEYS["id"])
+    await world.settle()
+    world.topics.run(Topics.extend, "t", 5)
+    world.topics.run(Topics.remove_link, "out")
+    world.follow()
+    await assert_equal(world)
+    assert any(value and value["op"] == "d" for _, value in world.changes())
+    world.sql("delete from t where id > 1")
+    await assert_equal(world)
+    assert list(replayed(world.changes()).values()) == [{"id": 1, "name": "a"}]
+
+
+@pytest.mark.parametrize("schemas", [False, True])
+async def test_key_columns_named_schema_and_payload(schemas, monkeypatch):
+    world = FakeLinkCluster()
+    world.sql("create table t (schema, payload, id, name, primary key (schema, payload))")
+    world.sql(
+        "insert into t values ('s', 'p', 1, 'a'), (x'00', x'01', 2, 'b'), (x'00', 3, 3, 'c'), (4, 'p', 4, 'd')"
+    )
+    world.follow(schemas=schemas)
+    world.fill(create=True)
+    await assert_equal(world)
+    await pause_sink(world, lambda: world.sql("alter table t add column x; delete from t where id < 4"))
+    hide_compacted(world, monkeypatch)
+    await assert_equal(world)
+
+
+async def test_a_copy_with_another_key_warns_when_a_row_changes_that_key():
+    world = source(KEYS["id"], KEYS["other"])
+    world.sql("update t set name = name")
+    await assert_equal(world)
+    assert not world.status("in").warning
+    world.sql("update t set name = 'z' where id = 1")
+    await world.settle()
+    assert "outdated rows" in world.status("in").warning

@@ -149,3 +149,44 @@ async def test_numbers_keep_their_digits_or_are_refused():
     stored = [[at, value] for at, (_, _, value) in enumerate(cases) if value is not None]
     assert repr(world.rows("select id, coalesce(d, n, r, s, x) from t", "copy")) == repr(stored)
     assert ["would round" in reason for _, reason in world.refusals()] == [True] * (len(cases) - len(stored))
+
+
+@pytest.mark.parametrize(
+    "declared, gone, kept",
+    [
+        ("text", (b'"ada"', "ada"), (b'"\\"ada\\""', '"ada"')),
+        ("text", (b'"ada"', '"ada"'), (b"ada", "ada")),
+        ("text", (b'"\\u00fc"', "ü"), (b"bob", "bob")),
+        ("text", (b'"ada"', None), (b"ada", "ada")),
+        ("", (b"1", 1), (b'"1"', "1")),
+        ("", ({"schema": {"type": "int32"}, "payload": 1}, 1), (b"2", 2)),
+        ("numeric", (b'"1.5"', 1.5), (b"2", 2)),
+    ],
+)
+async def test_a_tombstone_deletes_the_row_that_its_key_wrote(declared, gone, kept):
+    world = FakeLinkCluster()
+    world.sql(f"create table t (id {declared} primary key, n)", db="copy")
+    world.fill()
+    world.produce(*((key, {"n": 1} if id is None else {"id": id}) for key, id in (gone, kept)))
+    await world.settle()
+    world.produce((gone[0], None), (gone[0], None))
+    await world.settle()
+    assert (world.rows("select id from t", "copy"), world.refusals()) == ([[kept[1]]], [])
+
+
+async def test_a_tombstone_is_reported_if_keys_do_not_name_rows():
+    world = FakeLinkCluster()
+    world.sql("create table t (id text primary key)", db="copy")
+    world.fill()
+    world.produce((b"user:ada", {"id": "ada"}), (b"user:ada", None))
+    await world.settle()
+    assert [(at, "deletes no row" in reason) for at, reason in world.refusals()] == [(1, True)]
+
+
+async def test_a_row_of_the_columns_schema_and_payload_is_not_unwrapped():
+    world = FakeLinkCluster()
+    world.sql("create table t (schema text primary key, payload text)", db="copy")
+    world.fill()
+    world.produce((b"a", {"schema": "a", "payload": {"n": 1}}), (b"b", {"schema": "b", "payload": None}))
+    await world.settle()
+    assert world.rows("select * from t", "copy") == [["a", '{"n":1}'], ["b", None]]

@@ -1,0 +1,98 @@
+"""`WriteGraph`: the tables that a write can reach through triggers and foreign key actions.
+
+Triggers that record changes have three blind spots, and the graph finds the tables that each can affect. The graph may
+name too many tables, but never too few.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+
+import msgspec
+
+from raftlog import Database
+
+EXACT_CAPTURE_LEVEL = 10
+"""The feature level from which the recorded changes always add up to a table's rows."""
+_SCHEMA = """
+    select cast(json_group_array(json_array(kind, name, detail)) as blob) from (
+        select 'trigger' as kind, tbl_name as name, sql as detail from sqlite_schema
+        where type = 'trigger' and name not like 'raftlog~_changes~_%' escape '~'
+        union all
+        select 'action', reference."table", child.name
+        from sqlite_schema child, pragma_foreign_key_list(child.name) reference
+        where child.type = 'table' and child.sql like '%references%' and not (
+            reference.on_delete in ('NO ACTION', 'RESTRICT') and reference.on_update in ('NO ACTION', 'RESTRICT')
+        )
+    )
+"""
+
+
+def is_capture_exact(db: Database) -> bool:
+    """Return whether the blind spots are covered. Replicas may run a class's migration at different levels."""
+    return db.level >= EXACT_CAPTURE_LEVEL and not db.is_migrating
+
+
+class WriteGraph:
+    """The triggers and foreign key actions of a schema. All names are in lower case."""
+
+    def __init__(self, db: Database) -> None:
+        self._actions = defaultdict[str, set[str]](set)
+        self._triggers = defaultdict[str, set[str]](set)
+        self._replaces = defaultdict[str, set[str]](set)
+        self._failing = set[str]()
+        # A restarted node reads the schema when its peers do not, so the read must not count as the command's steps.
+        ((schema,),) = db.execute_internal(_SCHEMA).fetchall()
+        for kind, name, detail in msgspec.json.decode(schema.decode(errors="replace")):
+            table = name.lower()
+            if kind == "action":
+                self._actions[table].add(detail.lower())
+                continue
+            trigger = db.classify(detail, level=EXACT_CAPTURE_LEVEL)
+            self._triggers[table].update(
+                _written([trigger.unquoted(token).lower() for token in trigger.tokens()])
+            )
+            self._replaces[table].update(target.lower() for _, target in trigger.replaced_tables())
+            if trigger.contains("fail"):
+                self._failing.add(table)
+
+    def is_reentrant(self, table: str) -> bool:
+        """Return whether a row's foreign key actions, which run before its `after` triggers, can write its table."""
+        return table in self._reached_by_actions(table)
+
+    def interruptible(self, table: str) -> set[str]:
+        """Return the tables in which a write to `table` can change a row, and `raise(fail)` then skip its triggers."""
+        reached = _closure([table], self._actions, self._triggers)
+        return {name for name in reached if self._failing & self._reached_by_actions(name)}
+
+    def replaced_indirectly(self, table: str | None = None) -> set[str]:
+        """Return the tables whose writes can inherit a trigger's `or replace`, after a write to `table` or to any."""
+        fired = self._replaces if table is None else _closure([table], self._actions, self._triggers)
+        replaced = _successors(fired, self._replaces)
+        return _closure(_successors(replaced, self._triggers), self._triggers)
+
+    def _reached_by_actions(self, table: str) -> set[str]:
+        return _closure(self._actions.get(table, ()), self._actions, self._triggers)
+
+
+def _written(words: list[str]) -> Iterator[str]:
+    """Yield the words of a trigger that stand where a statement names the table that it writes."""
+    for at, word in enumerate(words[3:], 3):
+        if (
+            words[at - 1] in ("into", "update")
+            or words[at - 2 : at] == ["delete", "from"]
+            or words[at - 3 : at - 1] == ["update", "or"]
+            or words[at - 2 : at] == ["main", "."]
+        ):
+            yield word
+
+
+def _successors(tables: Iterable[str], *edges: Mapping[str, set[str]]) -> set[str]:
+    return {target for table in tables for targets in edges for target in targets.get(table, ())}
+
+
+def _closure(tables: Iterable[str], *edges: Mapping[str, set[str]]) -> set[str]:
+    reached, new = set[str](), set(tables)
+    while new:
+        reached |= new
+        new = _successors(new, *edges) - reached
+    return reached
