@@ -52,7 +52,8 @@ class Changes:
 
     - A change has the columns that its table had at the time.
     - `or replace` reports each row that it removes. In such a statement, triggers can fire recursively, as with
-      SQLite's `recursive_triggers`.
+      SQLite's `recursive_triggers`. The same holds if a trigger's `or replace` can reach the table through further
+      triggers, and the table has a second unique key or a primary key with a collation.
     - Triggers that replace rows of the table are rejected, because SQLite would not report the removed rows.
     - `Sql.load` with `replace=True` reports all old rows as deleted, and all new rows as inserted.
     - A command may run five times `max_steps`, so that it can still update a million rows. All other requests wait

@@ -66,7 +66,8 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
     - Updating a primary key writes a delete and a tombstone for the old key, and an insert for the new key.
     - A table without a primary key has keys like `{"rowid": 17}`. If it also has a column named `rowid`,
       `source.keyless` is true. A key over 10 kB becomes `{"sha256": ...}`. A null in a key causes a warning.
-    - A key stays in the partition that Kafka's Java producer would choose, even if the topic gains partitions.
+    - A key stays in the partition that Kafka's Java producer would choose, even if the topic gains partitions. A
+      new link uses all partitions, and first deletes the keys that move from their old partitions.
     - Text that is not UTF-8 becomes `{"base64": ...}` like a blob, and infinity becomes `{"real": "Infinity"}`.
     - With `schemas`, each record has the schema of its own values: `int64`, `double`, `string` or `bytes` (a plain
       base64 string). A column that mixes types therefore changes its schema between records. Null has the column's
@@ -117,7 +118,7 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
 
     Rows:
 
-    - The primary key comes from the row, or else from the record's key: a JSON object, or the plain value of a
+    - The primary key comes from the row, or else from the record's key: a JSON object, or the plain or JSON value of a
       single column. In a table without a primary key, each record adds a row, unless its key is `{"rowid": ...}`.
     - Columns that a record lacks get their defaults. A column that is not `integer`, `real` or `text` takes any
       value, and `{"base64": ...}` as a blob. Numbers keep their digits: a column without a type stores a number as
