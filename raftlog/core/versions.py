@@ -28,7 +28,7 @@ LEVEL = 10
   `ATTACHES_GROUPS`. SQL commits validate the order of rows.
 - Level 10: `DROPS_EXPIRED_DATA`, `KEEPS_EFFECTS`, `LOGS_CODE`, `MIGRATES_ATOMICALLY`, `LIMITS_CACHES` and
   `CHECKS_UPDATES`. Topics call a batch a duplicate only with proof, and erase deleted records.
-  `Sql` drops the last change that its subscribers have confirmed.
+  `Sql` drops the last change that its subscribers have confirmed, and `OBEYS_KEY_PRAGMAS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -118,6 +118,8 @@ LIMITS_CACHES = 10
 """The first level at which a command finds the cached properties and methods of the state empty."""
 REPORTS_SERVING = 10
 """The first level at which leadership moves to the voters whose front ends can serve the group."""
+OBEYS_KEY_PRAGMAS = 10
+"""The first level at which `drop table` obeys `pragma foreign_keys`, and otherwise warns of lost rows."""
 CHECKS_UPDATES = 10
 """The first level at which `model_copy`, `replace` and `setattr` in a command convert or reject mistyped values."""
 

@@ -116,7 +116,7 @@ class FollowsVersion(Protocol):
 
 @runtime_checkable
 class FollowsFeatureLevel(Protocol):
-    """A ready-made state machine that needs `Context.level` in released commands that take no context."""
+    """A state machine that needs `Context.level` in migrations, or in released commands that take no context."""
 
     def reach_feature_level(self, level: int) -> None:
         """Behave as at this feature level from the current position in the log on."""

@@ -14,6 +14,7 @@
 - `disk_space`: decides whether the changes of a dry run would fit on the disk.
 - `recent_commits`: the transactions that were applied last.
 - `table_copies`: recognizes the copy that a migration tool fills before it drops a table.
+  `legacy_table_copies` replays feature level 9, and `drop_losses` counts the rows that a drop has removed.
 - `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.
 - `scripts`: splits scripts into commands. `sql_text`: rewrites statements and expressions.
 - `errors`: the exceptions of this package.

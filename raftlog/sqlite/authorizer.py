@@ -35,7 +35,7 @@ _COMMAND_FUNCTIONS = frozenset(("changes", "last_insert_rowid"))
 _PROCESS_TABLES = ("sqlite_stmt", "sqlite_dbpage", "dbstat", "bytecode", "tables_used", "pragma_data_version")
 """Virtual tables that expose the internals of one process."""
 
-_QUERY_WRITES = "a query must not change anything"
+QUERY_WRITES = "a query must not change anything"
 _TEMPORARY_SCHEMA = ("sqlite_temp_master", "sqlite_temp_schema")
 
 _REJECTED_ACTIONS = {
@@ -228,7 +228,7 @@ class StatementRules:
             "sqlite_master",
         )  # SQLite reports this update when it connects to a virtual table
         if reason is None and self.is_query and action not in _READ_ACTIONS and not connects_virtual_table:
-            reason = _QUERY_WRITES
+            reason = QUERY_WRITES
         if (
             self.is_query
             and action == sqlite3.SQLITE_FUNCTION
@@ -252,7 +252,7 @@ class StatementRules:
 
     def _authorize_header_pragma(self, name: str, *, sets: bool) -> int:
         if sets and self.is_query:
-            self.rejection = _QUERY_WRITES
+            self.rejection = QUERY_WRITES
         elif sets and name not in self.settable_pragmas:
             self.rejection = (
                 f"PRAGMA {name} counts the migrations of this state machine: add a migration instead"

@@ -90,6 +90,7 @@ class _SnapshotPrefix(msgspec.Struct, array_like=True):
     time: int
     recent_commits: bytes = b""
     fills: list[tuple[str, str]] = []
+    default_key_mode: str = ""
 
 
 class Database:
@@ -299,6 +300,34 @@ class Database:
         """
         self._foreign_keys.suspend()
 
+    def declare_key_mode(self, mode: str) -> None:
+        """Run this command as its caller said: with foreign keys `on`, `off` or `unchecked`, or "" for nothing.
+
+        With `off`, only a drop may break references. The mode is ignored below feature level 10.
+        """
+        self._foreign_keys.declare(mode)
+
+    @property
+    def key_mode(self) -> str:
+        """The current command's mode, from `declare_key_mode` or from its pragmas."""
+        return self._foreign_keys.mode
+
+    @property
+    def default_key_mode(self) -> str:
+        """The mode for callers that say nothing, which `pragma default_foreign_keys` sets."""
+        return self._foreign_keys.default_mode
+
+    def pop_drop_warnings(self, *, after_rollback: bool = False) -> list[str]:
+        """Return the warnings about rows that this command's drops have removed. Otherwise the node logs them.
+
+        `after_rollback` omits the drops that a rollback to a savepoint has undone.
+        """
+        if not (warnings := self._foreign_keys.warnings) or self._rules.is_query:
+            return []
+        self._foreign_keys.warnings = []
+        restored = self._schema.table_names() if after_rollback else set()
+        return [warning for table, warning in warnings if table not in restored]
+
     def follow_foreign_key_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
         """Suspend or defer foreign keys for this command if the statements that it is about to run require that.
 
@@ -368,15 +397,16 @@ class Database:
         self.revision += 1
         return self._transactions.command(work, context, fails, size=size)
 
-    def migrate(self, work: Callable[[Context], object], context: Context) -> None:
+    def migrate(self, work: Callable[[Context], object], context: Context, *, level: int = 0) -> None:
         """Run a migration of the state machine's class as a `command`.
 
         Replicas may disagree on the feature level between two commands, so a migration always classifies statements
-        by the rules of the first level.
+        by the rules of the first level. `level`, which must come from the log, decides only how tables are dropped.
         """
 
         def run(context: Context) -> None:
             was_migrating, activity.is_migrating = activity.is_migrating, True
+            self._foreign_keys.migration_level = level
             try:
                 work(context)
             finally:
@@ -585,11 +615,13 @@ class Database:
         steps = parsed.rest()
         if parsed.undone and not steps:
             raise sqlite3.OperationalError("the script ends with a rollback of all that it does")
-        self.follow_foreign_key_pragmas(statement for _, statement in steps)
+        self._foreign_keys.follow_pragmas(
+            (step.text for step in steps), modes=(parsed.foreign_keys_at(step.number) for step in steps)
+        )
         return steps
 
     def run_script(self, script: str) -> None:
-        """Run a script, such as a migration, honoring its transactions and `pragma foreign_keys = off`."""
+        """Run a script, such as a migration, honoring its transactions and `pragma foreign_keys`."""
         for _, statement in self.script(script):
             self.execute(statement).fetchall()
 
@@ -729,6 +761,7 @@ class Database:
 
     def _inherit_settings(self, main: "Database") -> None:
         self._statements.use_functions(main.functions)
+        self._foreign_keys.default_mode = main.default_key_mode
         self.time, self.slow, self.max_query_temp_bytes = main.time, main.slow, main.max_query_temp_bytes
 
     def _begin_reading(self, main: "Database", schema_loads: int) -> None:
@@ -752,6 +785,8 @@ class Database:
         # Both are empty below feature level 9, whose releases read only format 1.
         commits, fills = self.recent_commits, sorted(self._foreign_keys.fills)
         fields = [2, self.time, commits.encode(), fills] if commits or fills else [1, self.time]
+        if self.default_key_mode:
+            fields = [3, self.time, commits.encode(), fills, self.default_key_mode]
         prefix = msgspec.msgpack.encode(fields)
         if self._connection.file is not None:
             return DatabaseView(prefix, self._pin(self._connection.file, whole=True))
@@ -769,8 +804,8 @@ class Database:
         """
         pieces = iter(chunks)
         prefix = msgspec.msgpack.decode(next(pieces), type=_SnapshotPrefix)
-        if prefix.format not in (1, 2):
-            raise ValueError(f"the database has format {prefix.format}, and this release reads 1 and 2")
+        if prefix.format not in (1, 2, 3):
+            raise ValueError(f"the database has format {prefix.format}, and this release reads 1 to 3")
         commits = RecentCommits(prefix.recent_commits)
         self.close()
         if self._folder is None:
@@ -787,6 +822,7 @@ class Database:
                 self._open(file, restored=True)
         self.time, self.recent_commits = prefix.time, commits
         self._foreign_keys.fills = set(prefix.fills)
+        self._foreign_keys.default_mode = prefix.default_key_mode
 
     def close(self) -> None:
         """Close the connection and remove the scratch file."""

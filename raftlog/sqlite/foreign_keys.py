@@ -1,23 +1,39 @@
 """`ForeignKeys`: decides whether a command runs with foreign keys on, deferred or suspended.
 
 A command that runs with foreign keys off must not add broken references; `broken_references` finds them.
+
+From feature level 10 on, a command has a *mode*, which is what its caller said about foreign keys:
+
+- `on`: as in SQLite.
+- `off`: no actions run, and a drop may leave broken references. Other statements may not.
+- `unchecked`: as in SQLite with foreign keys off.
+- "": nothing was said. A drop looks for a copy (`table_copies`), and otherwise cascades with a warning.
 """
 
+import logging
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from raftlog.core.versions import FINDS_TABLE_COPIES
+from raftlog.core.versions import FINDS_TABLE_COPIES, OBEYS_KEY_PRAGMAS
+from raftlog.sqlite import legacy_table_copies
+from raftlog.sqlite.authorizer import QUERY_WRITES
+from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
+from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable
 from raftlog.sqlite.schema import Schema
-from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas
+from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas, key_mode, key_modes
 from raftlog.sqlite.sql_text import quoted
 from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
 
 Run = Callable[[str], sqlite3.Cursor]
 
+_log = logging.getLogger(__name__)
+
 _SHOWN_CHARACTERS = 100
+_DEFAULT_MODES = {"on": "on", "off": "unchecked", "unset": ""}
+"""The mode for each value of `pragma default_foreign_keys`."""
 
 
 class ForeignKeys:
@@ -41,6 +57,18 @@ class ForeignKeys:
         """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
         self._broken_before: BrokenReferences | None = None
         """The references that were broken before the current command; None until they are needed."""
+        self.default_mode = ""
+        """Replicated state: the mode of a command whose caller says nothing."""
+        self.migration_level = 0
+        """The feature level at the log position of the running migration."""
+        self._new_default: str | None = None
+        self.mode = ""
+        self._is_declared = False
+        """Whether the mode was chosen up front. A class's own command sends its pragmas as it goes."""
+        self._replaced = set[str]()
+        """The tables that the current command has dropped or renamed in the mode `off`."""
+        self.warnings = list[tuple[str, str]]()
+        """Each table whose drop has cascaded in the current command without a mode, with the warning."""
 
     def begin_command(self) -> None:
         self.are_suspended = self._may_cascade = False
@@ -49,12 +77,20 @@ class ForeignKeys:
     def end_command(self) -> None:
         self._cascades, self._copies, self.rebuild_advice = False, None, ""
 
-    def forget_copies(self) -> None:
-        self._copies = None
+    def begin_attempt(self) -> None:
+        """Forget what an earlier run of this command, or an earlier command, has recorded."""
+        self._copies = self._new_default = None
+        self.mode, self._is_declared = "", False
         self._new_fills.clear()
+        self._replaced.clear()
+        self.warnings.clear()
 
-    def keep_fills(self) -> None:
-        """Remember the fills of a successful command, and forget those of tables that no longer exist."""
+    def keep_changes(self) -> None:
+        """Remember the setting and fills of a successful command, and log the warnings that no caller has received."""
+        if self._new_default is not None:
+            self.default_mode = self._new_default
+        for _, warning in self.warnings:
+            _log.warning("%s", warning)
         if self._new_fills or (self.fills and self._rules.changes_schema):
             names = self._schema.table_and_view_names()
             self.fills = {fill for fill in self.fills | self._new_fills if names.issuperset(fill)}
@@ -65,33 +101,62 @@ class ForeignKeys:
             self._connection.execute_anew("pragma foreign_keys = on")
             self.are_suspended = not self._cascades
 
-    def before_statement(self, sql: str) -> None:
-        """Record from where a statement fills a table, or look for a copy of the table that it is about to drop."""
-        if (
-            self._rules.is_query
-            or self._activity.trial is not None
-            or self._activity.is_migrating
-            or self._rules.context.level < FINDS_TABLE_COPIES
-        ):
-            return
+    def declare(self, mode: str) -> None:
+        """Run this command in a mode, from feature level 10 on. An `off` adds no check to a database without checks."""
+        if self._has_modes:
+            self._is_declared = True
+            self._set_mode(mode)
+
+    def before_statement(self, sql: str) -> DropLosses | None:
+        """Record from where a statement fills a table, or prepare for its drop. Pass a result on to `after_drop`."""
+        if self._rules.is_query or self._activity.trial is not None:
+            return None
+        finds_copies = self._rules.context.level >= FINDS_TABLE_COPIES and not self._activity.is_migrating
+        if not (finds_copies or self._has_modes):
+            return None
         statement = self._connection.classifier().of(sql)
         if statement.fill is not None:
-            self._record_fill(*statement.fill)
+            if finds_copies:
+                self._record_fill(*statement.fill)
         elif statement.new_table_name:
-            self._record_rename(statement.table, statement.new_table_name)
-        elif self._copies is not None and statement.verb == "drop":
-            for table in self._scan([sql]).dropped:
-                self._activity.require_own_transaction()
-                self._connection.raise_limits(migration=True)
-                self._rules.begin_statement(sql)
-                filled = {name for name, source in self.fills | self._new_fills if source == table}
-                try:
-                    if copy := find_copy(
-                        self._connection.execute_anew, table, filled, self._rules.shadow_tables
-                    ):
-                        self._copies[table] = copy
-                except sqlite3.Error as error:
-                    raise self._connection.explained(error) from error
+            if finds_copies:
+                self._record_rename(statement.table, statement.new_table_name)
+            if self.mode == "off":
+                self._replaced |= {statement.table.lower(), statement.new_table_name.lower()}
+        elif statement.verb == "drop":
+            try:
+                for table in self._scan([sql]).dropped:
+                    return self._before_drop(table, sql, finds_copies=finds_copies)
+            except sqlite3.Error as error:
+                raise self._connection.explained(error) from error
+        elif statement.verb == "pragma" and self._has_modes and not self._is_declared:
+            name, value = statement.pragma
+            if name == "foreign_keys" and value:
+                self._set_mode(key_mode(value))
+                self._rules.allows_foreign_key_pragmas |= self.are_suspended
+        return None
+
+    def after_drop(self, losses: DropLosses) -> None:
+        if warning := losses.warning():
+            self.warnings.append((losses.table, warning))
+
+    def run_default_pragma(self, sql: str) -> str:
+        """Run `pragma default_foreign_keys`, and return a query for its result. Return other statements unchanged."""
+        name, value = SqlStatement.of(sql).pragma
+        if name != "default_foreign_keys" or not (self._rules.is_query or self._has_modes):
+            return sql
+        if not value:
+            [value] = (word for word, mode in _DEFAULT_MODES.items() if mode == self.default_mode)
+        elif self._rules.is_query:
+            raise NotReplicable(QUERY_WRITES)
+        elif self._activity.trial is not None:
+            raise NotReplicable("default_foreign_keys cannot be set within a transaction: commit first")
+        elif value not in _DEFAULT_MODES:
+            raise NotReplicable(f"default_foreign_keys must be on, off or unset, not {value!r}")
+        else:
+            self._activity.require_own_transaction()  # no earlier command may be redone with the new setting
+            self._new_default = _DEFAULT_MODES[value]
+        return f"select '{value}' as default_foreign_keys"
 
     def defer(self) -> None:
         """Check the foreign keys of this command at its end only."""
@@ -108,16 +173,24 @@ class ForeignKeys:
             self.are_suspended = True
             raise NeedsOwnTransaction
 
-    def follow_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
-        """Suspend or defer foreign keys for this command if the statements that it is about to run require that."""
+    def follow_pragmas(
+        self, statements: Iterable[str], *, keep_rows: bool = False, modes: Iterable[str] | None = None
+    ) -> None:
+        """Suspend or defer foreign keys for this command if the statements that it is about to run require that.
+
+        `modes` has the mode of each statement of a script, whose pragmas are no longer in their places.
+        """
         all_statements = list(statements)
         pragmas = self._scan(all_statements)
-        if pragmas.off and len(all_statements) == 1:
+        if pragmas.off and len(all_statements) == 1 and self.default_mode != "unchecked":
             raise NotReplicable(
                 "foreign_keys = off holds for one command: send it with the statements that need it"
             )
-        suspends = pragmas.off or (
-            keep_rows and pragmas.dropped and pragmas.dropped & self._schema.referenced_tables()
+        if self._has_modes:
+            self.declare(self._common_mode(all_statements, modes))
+        suspends = not self.mode and (
+            pragmas.off
+            or (keep_rows and pragmas.dropped and pragmas.dropped & self._schema.referenced_tables())
         )
         if suspends and not self._cascades:
             self.suspend()
@@ -160,7 +233,7 @@ class ForeignKeys:
     def undo_cascades(self) -> None:
         """Restart this command with foreign keys suspended if it has dropped a table whose copy remains."""
         if self._copies and (copies := self._remaining_copies()):
-            self.rebuild_advice = advice_for(copies)
+            self.rebuild_advice = self._advice_for(copies)
             self.suspend()
 
     def check_references(self, unchanged: set[str]) -> None:
@@ -171,8 +244,10 @@ class ForeignKeys:
             NeedsOwnTransaction: the command must run again, because it was rolled back to find the references that
                 were already broken, or to retry with foreign keys on (`allow_cascade`).
         """
+        if self.mode == "unchecked":
+            return
         copies = self._remaining_copies()
-        succeeded = {table for table, copy in copies.items() if copy.is_successor}
+        succeeded = self._replaced | {table for table, copy in copies.items() if copy.is_successor}
         try:
             after = {
                 reference: rows
@@ -182,17 +257,90 @@ class ForeignKeys:
             if self._broken_before is None and after:
                 self._connection.execute_own("rollback")
                 self._broken_before = broken_references(self._connection.execute_anew, unchanged)
-                if not newly_broken(self._broken_before, after):
+                if not self._newly_broken(after):
                     raise NeedsOwnTransaction
         except sqlite3.Error as error:
             raise self._connection.explained(error) from error
-        if reason := newly_broken(self._broken_before or {}, after):
+        if reason := self._newly_broken(after):
             if copies:
-                reason += f"; {advice_for(copies)}"
-            elif self._may_cascade:
+                reason += f"; {self._advice_for(copies)}"
+            elif self._may_cascade and not self.mode:
                 self._cascades = True
                 raise NeedsOwnTransaction
             raise sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
+
+    @property
+    def _has_modes(self) -> bool:
+        if self._activity.is_migrating:
+            return self.migration_level >= OBEYS_KEY_PRAGMAS
+        return self._activity.in_command and self._rules.context.level >= OBEYS_KEY_PRAGMAS
+
+    @property
+    def _inherited_mode(self) -> str:
+        """The mode without a pragma. A migration belongs to its class, and means the same in every database."""
+        return "" if self._activity.is_migrating else self.default_mode
+
+    def _set_mode(self, mode: str) -> None:
+        self.mode = "unchecked" if (mode, self._inherited_mode) == ("off", "unchecked") else mode
+        if mode in ("off", "unchecked"):
+            self.suspend()
+
+    def _common_mode(self, texts: Sequence[str], modes: Iterable[str] | None) -> str:
+        """Return the mode for the statements of one command, within which SQLite cannot switch foreign keys.
+
+        The drops of referenced tables decide. If no single mode can serve the statements, the result is "".
+        """
+        statements = list(map(SqlStatement.of, texts))
+        writes = [
+            (statement, mode or self._inherited_mode)
+            for statement, mode in zip(statements, modes or key_modes(statements), strict=True)
+            if statement.verb != "pragma" and not statement.is_select
+        ]
+        drops = [(write, mode) for write, mode in writes if write.words[:2] == ("drop", "table")]
+        parents = self._schema.referenced_tables() if drops else set()
+        deciding = {mode for drop, mode in drops if drop.table.lower() in parents} or {
+            mode for _, mode in drops or writes
+        }
+        if deciding == {"on"}:
+            return "" if any(mode == "off" and write.changes_rows for write, mode in writes) else "on"
+        return min(deciding, default="") if deciding <= {"off", "unchecked"} else ""
+
+    def _before_drop(self, table: str, sql: str, *, finds_copies: bool) -> DropLosses | None:
+        is_parent = self._has_modes and table in self._schema.referenced_tables()
+        if is_parent and not (self._is_declared or self.mode):
+            self._set_mode(self._inherited_mode)
+        if self.mode:
+            if self.mode != "on" and table in self._schema.table_names():
+                self._replaced.add(table)
+            return None
+        if finds_copies and self._copies is not None:
+            self._activity.require_own_transaction()
+            self._connection.raise_limits(migration=True)
+            self._rules.begin_statement(sql)
+            filled = {name for name, source in self.fills | self._new_fills if source == table}
+            find = find_copy if self._has_modes else legacy_table_copies.find_copy
+            if copy := find(self._connection.execute_anew, table, filled, self._rules.shadow_tables):
+                self._copies[table] = copy
+        return DropLosses(self._connection, table) if is_parent and not self.are_suspended else None
+
+    def _advice_for(self, copies: Mapping[str, TableCopy]) -> str:
+        return advice_for(copies) if self._has_modes else legacy_table_copies.advice_for(copies)
+
+    def _newly_broken(self, after: "BrokenReferences") -> str:
+        before = self._broken_before or {}
+        if self.mode == "off" or self._replaced:
+            # The later steps of a migration inherit what its drop has broken: they copy rows whose parent is missing,
+            # or create the parent again, at first without a unique key.
+            missing = {(reference.parent.lower(), reference.key) for reference in before}
+            mismatched = {reference.table for reference in before if reference.error}
+            after = {
+                reference: rows
+                for reference, rows in after.items()
+                if not reference.error
+                and reference.table not in mismatched
+                and (reference.parent.lower(), reference.key) not in missing
+            }
+        return newly_broken(before, after)
 
     def _record_fill(self, target: str, sources: frozenset[str]) -> None:
         if not target.startswith("raftlog_"):

@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 
 import xxhash
 
-from raftlog.core.versions import PROGRAM_FUNCTIONS
+from raftlog.core.versions import LEVEL, PROGRAM_FUNCTIONS
 from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
@@ -48,7 +48,7 @@ _NO_SPACE_RETRY = 1_000_000
 _DRY_RUN_INDEX = 1 << 46
 """A log index that no command has, so that the ids of a dry run collide with no stored id."""
 
-_OWN_ATTRIBUTES = frozenset(("_folder", "_database", "_leader_view"))
+_OWN_ATTRIBUTES = frozenset(("_folder", "_database", "_leader_view", "_feature_level"))
 
 
 class SqlMachine(Machine):
@@ -84,7 +84,8 @@ class SqlMachine(Machine):
     if a distribution raises them: 32,766 parameters, 2,000 columns and an expression depth of 1,000.
 
     `self.db.defer_foreign_keys()` postpones foreign key checks to the end of the command.
-    `self.db.suspend_foreign_keys()` also disables actions such as `on delete cascade`.
+    `self.db.suspend_foreign_keys()` also disables actions such as `on delete cascade`. So does the statement
+    `pragma foreign_keys = off`, for the whole command or migration, which may then drop a referenced table for good.
 
     Example:
         class Shop(SqlMachine):
@@ -119,6 +120,7 @@ class SqlMachine(Machine):
     _folder: Path | None = None
     _database: Database | None = None
     _leader_view: LeaderView | None = None
+    _feature_level: int = LEVEL
 
     def __init_subclass__(
         cls,
@@ -153,8 +155,8 @@ class SqlMachine(Machine):
     def db(self) -> Database:
         """The database, which is created and migrated on first use."""
         if self._database is None:
-            self._database = self._open_database()
             self.reach_version(self.version)
+            assert self._database is not None, "reaching a version opens the database"
         return self._database
 
     def slowest_statements(self) -> list[SlowStatement]:
@@ -327,11 +329,23 @@ class SqlMachine(Machine):
         if self._database is not None:
             self._database.close()
 
+    def reach_feature_level(self, level: int) -> None:
+        self._feature_level = level
+
     def reach_version(self, version: int) -> None:
         """Run the pending migrations up to `version` in one transaction without limits, and enable its functions."""
-        if self._database is None:
-            self._database = self._open_database()
-        database = self._database
+        if self._database is not None:
+            self._run_migrations(version, self._feature_level)
+            return
+        # Logs of every level start from the initial state, so the first level's rules hold wherever they succeed.
+        self._database = self._open_database()
+        try:
+            self._run_migrations(version, 0)
+        except sqlite3.IntegrityError:
+            self._run_migrations(version, LEVEL)
+
+    def _run_migrations(self, version: int, level: int) -> None:
+        database = self.db
         due = range(max(database.schema_version, 0), min(version, len(self.migrations)))
 
         def migrate(_: Context) -> None:
@@ -348,13 +362,13 @@ class SqlMachine(Machine):
             # The level of the last command may lag on some replicas, but every node that loads this class has it.
             context.level = max(context.level, PROGRAM_FUNCTIONS)
         if database.is_migrating:  # `migrate_in_transaction` has lifted the limits, and undoes a failure
-            database.migrate(migrate, context)
+            database.migrate(migrate, context, level=level)
             return
         if self.sql_functions or previous_functions:
             database.finish_commands()
         database.set_limits(sys.maxsize, sys.maxsize)
         try:
-            database.migrate(migrate, context)
+            database.migrate(migrate, context, level=level)
         except BaseException:
             database.set_functions(previous_functions)
             raise
@@ -408,7 +422,7 @@ class SqlMachine(Machine):
         self._database.max_query_temp_bytes = self.max_query_temp_bytes
         self._database.reserve_user_version(bool(self.migrations))
         if (migrate := getattr(self, "migrate", None)) is not None:
-            self._database.migrate(lambda _: migrate(old), old.db.context)
+            self._database.migrate(lambda _: migrate(old), old.db.context, level=self._feature_level)
 
     def snapshot_version(self, version: int) -> int:
         return min(self.version, version)

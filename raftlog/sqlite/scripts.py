@@ -5,7 +5,8 @@ Clients use it to send a dump or script, and `Database.script` uses it for a scr
 """
 
 import re
-from collections.abc import Collection, Iterable
+from bisect import bisect_left
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from raftlog.sqlite import tokenizer
@@ -75,6 +76,7 @@ class SqlScript:
         before: int = 0,
         pragmas: Collection[str] = (),
         classifier: type[SqlStatement] = SqlStatement,
+        foreign_keys: str = "",
     ) -> None:
         """Start an empty script.
 
@@ -83,7 +85,10 @@ class SqlScript:
             before: the number of statements that precede this script, for numbering.
             pragmas: pragmas to keep although scripts skip them by default, such as `user_version`.
             classifier: the rules by which statements are classified.
+            foreign_keys: `on` or `off`, if an earlier script has set `pragma foreign_keys`.
         """
+        self._key_modes = [(-1, foreign_keys)]
+        """The number and value of each `pragma foreign_keys` that has taken effect."""
         self._classifier = classifier
         self._pragmas = pragmas
         self._whole = whole
@@ -141,6 +146,10 @@ class SqlScript:
         self._ended = begun and not self._savepoints
         return [] if self._savepoints or self._keys_are_off or self._whole else self.rest()
 
+    def foreign_keys_at(self, number: int) -> str:
+        """Return `on` or `off` as `pragma foreign_keys` was last set before statement `number`, or ""."""
+        return self._key_modes[bisect_left(self._key_modes, (number, "")) - 1][1]
+
     def merge_remaining(self, steps: Iterable[tuple[int, str]]) -> None:
         """Requeue `steps`, and treat them and the rest of the script as one command.
 
@@ -195,6 +204,11 @@ class SqlScript:
                 self._steps.append(step)
 
     def _follow_pragma(self, step: ScriptStep, name: str, value: str) -> None:
+        if name == "foreign_keys" and value:
+            # SQLite ignores the pragma within a transaction, but its foreign keys are off unless they were turned on.
+            mode = key_mode(value)
+            if not self._savepoints or (mode == "off" and not self.foreign_keys_at(step.number)):
+                self._key_modes.append((step.number, mode))
         if name == "foreign_keys" and value in _OFF_VALUES:
             self._keys_off_step = self._keys_off_step or step
             self._keys_are_off = True
@@ -230,6 +244,21 @@ def _portable_literal(match: re.Match[str]) -> str:
     escaped = match["escaped"].replace("''", "'")
     text = _ESCAPE.sub(lambda escape: chr(int(escape[1], 16)) if escape[1] else "\\", escaped)
     return f"cast(x'{text.encode().hex()}' as text)" if "\0" in text else quoted(text, "'")
+
+
+def key_mode(value: str) -> str:
+    """Return `on` or `off` for a value of `pragma foreign_keys`."""
+    return "off" if value in _OFF_VALUES else "on"
+
+
+def key_modes(statements: Iterable[SqlStatement]) -> Iterator[str]:
+    """Yield for each statement `on` or `off`, as `pragma foreign_keys` was last set before it, or ""."""
+    mode = ""
+    for statement in statements:
+        yield mode
+        name, value = statement.pragma
+        if name == "foreign_keys" and value:
+            mode = key_mode(value)
 
 
 class ForeignKeyPragmas(NamedTuple):

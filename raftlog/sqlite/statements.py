@@ -156,8 +156,10 @@ class Statements:
             self._schema.forget_types()
 
     def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
-        self._foreign_keys.before_statement(sql)
-        if "application_id" in str.lower(sql) and self._reads_application_id(sql):
+        losses = self._foreign_keys.before_statement(sql)
+        if "default_foreign_keys" in (lower := str.lower(sql)):
+            sql = self._foreign_keys.run_default_pragma(sql)
+        elif "application_id" in lower and self._reads_application_id(sql):
             sql = _SELECT_APPLICATION_ID
         cursor = self._cursor()
         try:
@@ -169,6 +171,8 @@ class Statements:
             self._rules.computes_index = False
         if self._rules.is_query:
             return cursor
+        if losses is not None:
+            self._foreign_keys.after_drop(losses)
         # Some nondeterminism shows only after a statement has run: dates in new indexes, the largest rowid, and
         # EXPLAIN.
         if self._rules.changed_definitions:

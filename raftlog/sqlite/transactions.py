@@ -114,7 +114,7 @@ class Transactions:
                     alone = True
                     continue
                 if not fails(value):
-                    self._foreign_keys.keep_fills()
+                    self._foreign_keys.keep_changes()
                 return value
         except BaseException:
             context.begin_again()  # its events go with its changes
@@ -353,7 +353,7 @@ class Transactions:
     def _run_work(self, work: Callable[[Context], T], *, is_redo: bool = False) -> T:
         """Call `work`, and then close the cursors that it left open."""
         self._activity.is_growth_limited = not is_redo
-        self._foreign_keys.forget_copies()
+        self._foreign_keys.begin_attempt()
         try:
             return work(self._rules.context)
         finally:
@@ -416,7 +416,7 @@ class Transactions:
                 self._connection.execute_own("rollback")
             raise
         self._rules.context = context
-        self._foreign_keys.forget_copies()
+        self._foreign_keys.begin_attempt()
         self.commit()
 
 

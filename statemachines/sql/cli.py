@@ -79,10 +79,10 @@ Each of these parts of a script runs atomically, and is limited to 1 MB:
 \b
 - `begin` to `commit`, or an outer `savepoint` to its `release`.
 - `pragma foreign_keys = off` to `= on`. Foreign key actions are disabled,
-  and references are checked at the end.
-- The whole script, if it drops and recreates a table outside a transaction.
-  Foreign keys are treated the same way. Any other `drop table` runs actions
-  such as `on delete cascade`.
+  and references are checked at the end, except those to a dropped table.
+- The whole script, if it drops and recreates a table outside a transaction
+  and before any `pragma foreign_keys`. The referring rows are kept. Any other
+  `drop table` runs actions such as `on delete cascade`.
 - The rest of the script, if a row comes before the row that it references.
 
 CSV files for .import may use commas, semicolons, tabs or bars; a first line `sep=;` sets the separator. A title and
@@ -197,8 +197,10 @@ class Shell:
         self._csv = CsvPrinter() if csv else None
         self._runner = self._new_runner()
 
-    def _new_runner(self) -> ScriptRunner:
-        return ScriptRunner(self._client, self._reader, self._print, with_ids=self._raftlog.json)
+    def _new_runner(self, foreign_keys: str = "") -> ScriptRunner:
+        return ScriptRunner(
+            self._client, self._reader, self._print, with_ids=self._raftlog.json, foreign_keys=foreign_keys
+        )
 
     def _print(self, statements: Sequence[str], answers: Sequence[Rows]) -> None:
         """Print each result set, followed by the total number of changed rows."""
@@ -248,7 +250,7 @@ class Shell:
             click.echo("there are no statements", err=True)
         answers, next_part = list[Rows](), 0
         if not self._runner.is_open:
-            self._runner = self._new_runner()
+            self._runner = self._new_runner(self._runner.foreign_keys)
         try:
             for at in commands:
                 self._runner.run(parts[next_part:at], more=True)
@@ -267,6 +269,7 @@ class Shell:
         finally:
             for note in self._runner.notes:
                 click.echo(printable(note), err=True)
+            self._runner.notes.clear()
             if self._csv and self._csv.escaped:
                 note = "cells that got a leading apostrophe, so that spreadsheets do not run them as formulas"
                 click.echo(f"{note}: {self._csv.escaped:,}", err=True)

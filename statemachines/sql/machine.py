@@ -36,7 +36,14 @@ from statemachines.sql.errors import Locked, NotLeading, Outdated, SqlError, Ste
 from statemachines.sql.link_commands import LinkedTables
 from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
-from statemachines.sql.transaction_steps import Step, StepAnswer, StepOptions, StepRunner, Transaction
+from statemachines.sql.transaction_steps import (
+    KEY_MODES_LEVEL,
+    Step,
+    StepAnswer,
+    StepOptions,
+    StepRunner,
+    Transaction,
+)
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 from statemachines.sql.write_admission import Commit, decode_call, may_conflict
 from statemachines.sql.write_check import is_costly, may_be_costly
@@ -110,7 +117,12 @@ class Rows(msgspec.Struct, array_like=True):
     last_id: int
     """The rowid of the last insert by this statement or an earlier one in the same request, or 0."""
     types: list[str] = []
-    """The declared column types. Only `select_each` fills them in."""
+    """The declared column types, which only `select_each` fills in, followed by the `warnings`."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """Which tables lost how many rows, if the statement dropped a table without `pragma foreign_keys`."""
+        return self.types[len(self.columns) :]  # a new field would change the recorded results of old logs
 
 
 class Sql(LinkedTables):
@@ -131,7 +143,7 @@ class Sql(LinkedTables):
 
         If the statements include `pragma foreign_keys = off` or rebuild a table, foreign keys are checked only at
         the end, and no foreign key actions run. Dropping a table permanently does run actions such as `on delete
-        cascade`.
+        cascade`, and reports them in `Rows.warnings`. After `pragma foreign_keys`, a drop acts as in SQLite.
         """
         self._apply_foreign_key_pragmas(statements)
         return self._run(statements)
@@ -149,6 +161,7 @@ class Sql(LinkedTables):
     @command(errors=[SqlError])
     def execute_many(self, sql: str, rows: list[list[Value]]) -> int:
         """Run one statement for each row of parameters, atomically. Return the number of changed rows."""
+        self.db.declare_key_mode(self.db.default_key_mode)
         try:
             return self.db.executemany(sql, map(to_sqlite, rows)).rowcount
         except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
@@ -162,19 +175,17 @@ class Sql(LinkedTables):
 
         Foreign keys are checked at the end, and no foreign key actions run. The exception is a script that
         permanently drops a referenced table and does not turn foreign keys off: such a script runs with actions
-        like `on delete cascade`.
+        like `on delete cascade`. So does any script that drops such a table after `pragma foreign_keys = on`.
         """
         if self.db.level < _IN_ORDER_LEVEL:
             return self._load_tables_first(script, replace=replace)
         number = 1
         try:
-            if (
-                not replace
-                and self.db.classify(script).contains("drop")
-                and self._allow_cascade(self.db.statements(script))
-            ):
-                self.db.defer_foreign_keys()
-            self.db.suspend_foreign_keys()
+            drops = not replace and self.db.classify(script).contains("drop")
+            if not (drops and self._drops_with_keys_on(script)):
+                if drops and self._allow_cascade(self.db.statements(script)):
+                    self.db.defer_foreign_keys()
+                self.db.suspend_foreign_keys()
             if replace:
                 self._record_removal()
                 self.db.reset_header()
@@ -182,7 +193,8 @@ class Sql(LinkedTables):
                 self.db.execute(f"drop {user_object[0]} {quoted(user_object[1])}")
             for number, statement in self.db.script(script, sets_header=True):  # noqa: B007 - used by the handler
                 self.db.execute(statement).close()
-            return Rows([], [], *self.db.execute("select changes(), last_insert_rowid()").fetchone())
+            changes, last_id = self.db.execute("select changes(), last_insert_rowid()").fetchone()
+            return Rows([], [], changes, last_id, self.db.pop_drop_warnings())
         except (sqlite3.Error, sqlite3.Warning) as error:
             raise SqlError(str(error), number - 1) from error
 
@@ -192,13 +204,15 @@ class Sql(LinkedTables):
 
         `parts` is the number of parts uploaded with `send`. The commit fails with `Outdated` if a statement's
         result differs from the one that the query `step` returned. Return the results of the statements that have
-        not run before. A transaction that was applied recently succeeds again, without any effect.
+        not run before, and one more result if there are warnings. A transaction that was applied recently succeeds
+        again, without any effect.
         """
         self.db.watch_for_copies()
         # SQLite cannot switch foreign keys inside a transaction, so decide before the first statement.
+        self.db.declare_key_mode(transaction.key_mode_in(self.db))
         if not transaction.foreign_keys:
             self.db.suspend_foreign_keys()
-        elif any(
+        elif not self.db.key_mode and any(
             self.db.drops_parent(step.sql)
             for step in steps
             if step.digest is None and self.db.classify(step.sql).contains("drop")
@@ -217,6 +231,8 @@ class Sql(LinkedTables):
             elif answer.digest != step.digest:
                 raise SqlError(self.db.rebuild_advice, -1) if self.db.rebuild_advice else Outdated(number)
         self.db.undo_cascades()
+        if warnings := self.db.pop_drop_warnings(after_rollback=runner.has_rolled_back):
+            new_answers.append(StepAnswer(None, [], -1, 0, types=warnings))
         return new_answers
 
     @command(errors=[SqlError])
@@ -466,6 +482,19 @@ class Sql(LinkedTables):
         """Call `Database.allow_cascade` if the feature level permits it, and otherwise return False."""
         return self.db.level >= _DROP_CASCADES_LEVEL and self.db.allow_cascade(statements)
 
+    def _drops_with_keys_on(self, script: str) -> bool:
+        """Apply a script's pragmas, and return whether it may drop a referenced table with foreign keys on."""
+        if self.db.level < KEY_MODES_LEVEL:
+            return False
+        steps, named = self.db.script(script, sets_header=True), set[str]()
+        for _, sql in steps if self.db.key_mode == "on" else ():
+            statement = self.db.classify(sql)
+            if statement.verb == "drop" and (statement.table in named or self.db.drops_parent(sql)):
+                return True
+            if statement.verb in ("create", "alter") and statement.table:
+                named.add(statement.new_table_name or statement.table)
+        return False
+
     def _load_tables_first(self, script: str, *, replace: bool) -> Rows:
         """Run `load` as it worked below `_IN_ORDER_LEVEL`, with a dump's `create table` statements first.
 
@@ -499,6 +528,8 @@ class Sql(LinkedTables):
                 self.db.follow_foreign_key_pragmas(texts, keep_rows=True)
             except sqlite3.Error as error:
                 raise SqlError(str(error), 0) from error
+        elif self.db.default_key_mode:
+            self.db.declare_key_mode(self.db.default_key_mode)
 
     def _run(self, statements: Sequence[Statement]) -> list[Rows]:
         answers, bytes_left = list[Rows](), MOST_BYTES
@@ -520,6 +551,7 @@ class Sql(LinkedTables):
                 with part():
                     answer, bytes_left = self._run_one(statement, number, bytes_left)
             except SqlError as error:
+                self.db.pop_drop_warnings()  # the drops were rolled back
                 answers.append(error.reason)
             except sqlite3.Error as error:
                 raise SqlError(getattr(error.__cause__, "reason", str(error)), number) from error
@@ -543,7 +575,9 @@ class Sql(LinkedTables):
                     if left < 0:
                         raise SqlError(f"the answer has more than {MOST_BYTES:,} bytes: add a limit", number)
                     rows.append(from_sqlite(row))
-                return Rows(columns, rows, max(cursor.rowcount, 0), cursor.lastrowid or 0), left
+                warnings = self.db.pop_drop_warnings()
+                types = [""] * len(columns) + warnings if warnings else []
+                return Rows(columns, rows, max(cursor.rowcount, 0), cursor.lastrowid or 0, types), left
         except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
             raise SqlError(str(error), number) from error
 

@@ -47,6 +47,7 @@ from raftlog import (
 from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
 from statemachines.sql.errors import Outdated, StepsNeeded
 from statemachines.sql.transaction_steps import (
+    KEY_MODES_LEVEL,
     Failure,
     Step,
     StepAnswer,
@@ -161,7 +162,11 @@ class OpenTransactions:
             txn.steps.pop()
             self._release_state(txn)
             txn = self._find(transaction, number, earlier_steps, options.epoch)
-        if txn.transaction.foreign_keys and not transaction.foreign_keys:
+        if txn.transaction.key_mode != transaction.key_mode:
+            txn.transaction, txn.dry_run = transaction, None
+        if txn.transaction.foreign_keys and (
+            not transaction.foreign_keys or transaction.key_mode_in(self._db) == "unchecked"
+        ):
             _turn_foreign_keys_off(txn)
         self._pipeline.end_stale_dry_run()
         try:
@@ -394,8 +399,13 @@ class OpenTransactions:
         # A transaction that rebuilds a referenced table must keep the rows that refer to it. The `drop table` does not
         # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
         # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
+        # None of this applies if the program has turned foreign keys on.
         drops_parent = False
-        if txn.transaction.foreign_keys and SqlStatement.of(step.sql).changes_schema:
+        if (
+            txn.transaction.foreign_keys
+            and SqlStatement.of(step.sql).changes_schema
+            and not (self._level >= KEY_MODES_LEVEL and txn.transaction.key_mode_in(db))
+        ):
             earlier_sql = [earlier.sql for earlier in txn.steps]
             drops_parent = self._in_dry_run(txn, partial(db.drops_parent, step.sql))
             if self._in_dry_run(txn, partial(db.rebuilds_parent, earlier_sql, step.sql)):
@@ -428,9 +438,12 @@ class OpenTransactions:
 
     # -- shared by reads and writes
 
+    @property
+    def _level(self) -> int:
+        return self._view.feature_level() or self._db.context.level
+
     def _new_runner(self, db: Database, txn: _OpenTransaction, *, reads: bool) -> StepRunner:
-        level = self._view.feature_level() or self._db.context.level
-        return StepRunner(db, txn.transaction, reads=reads, level=level)
+        return StepRunner(db, txn.transaction, reads=reads, level=self._level)
 
     def _run_step(self, txn: _OpenTransaction, step: Step, runner: StepRunner | None = None) -> StepAnswer:
         """Run an SQL statement, and add it to the transaction with the digest of its result."""

@@ -9,7 +9,7 @@ These details differ from rqlite, in addition to those that `raftlog docs rqlite
 - A queued write that fails is reported in `results`.
 - A write that returns rows reports the types of its values, not those of its columns.
 - `timings` reports the time of the whole request.
-- `pragma foreign_keys = off` lasts for its request. `/db/load` checks references at the end, and runs foreign key
+- `pragma foreign_keys` lasts for its request. `/db/load` checks references at the end, and runs foreign key
   actions only if the script drops a referenced table without recreating it.
 """
 
@@ -40,6 +40,7 @@ from raftlog import (
 )
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
 from statemachines.sql.dump import dump_file, read_script, rewrite_virtual_tables
+from statemachines.sql.transaction_steps import parse_foreign_keys
 
 Handler = Callable[[FrontEndNode, web.Request], Awaitable[web.Response]]
 Run = Callable[[FrontEndNode, web.Request, list[Statement]], Awaitable[list[Rows | str]]]
@@ -156,13 +157,24 @@ async def _write(node: FrontEndNode, request: web.Request, statements: list[Stat
     calls = _for_commands(node, request, 10)
     if not statements:
         return []
+    settings = [Statement(pragma)] if (pragma := _foreign_keys_pragma(request)) else []
     try:
         if "transaction" in request.query:
-            return [*await calls.call(Sql.execute, statements)]
-        return await calls.call(Sql.execute_each, statements)
+            return [*(await calls.call(Sql.execute, settings + statements))[len(settings) :]]
+        return (await calls.call(Sql.execute_each, settings + statements))[len(settings) :]
     except SqlError as error:  # the earlier statements were rolled back too
-        failed_index = error.statement if error.statement >= 0 else len(statements) - 1
+        failed_index = error.statement - len(settings) if error.statement >= 0 else len(statements) - 1
         return [*(Rows([], [], 0, 0) for _ in range(failed_index)), error.reason]
+
+
+def _foreign_keys_pragma(request: web.Request) -> str:
+    """Return the statement for the request's parameter `foreign_keys`, or ""."""
+    if (value := request.query.get("foreign_keys")) is None:
+        return ""
+    try:
+        return f"pragma foreign_keys = {parse_foreign_keys(value):d};"
+    except ValueError as error:
+        raise BadRequest(str(error)) from None
 
 
 async def _read_or_write(
@@ -193,6 +205,7 @@ async def _load(node: FrontEndNode, request: web.Request) -> web.Response:
         script = await asyncio.to_thread(_script, content)
     except (sqlite3.Error, ValueError) as error:
         raise BadRequest(f"neither an SQLite file nor a dump that can be loaded: {error}") from None
+    script = _foreign_keys_pragma(request) + script
     calls = _for_commands(node, request, _MAX_TIMEOUT)
     try:
         answer: Rows | str = await calls.call(Sql.load, script, replace=content.startswith(_SQLITE_MAGIC))
@@ -272,6 +285,8 @@ def _response(
     if "queue" in options:  # rqlite's response to queued writes, plus any errors
         errors = [result for result in results if "error" in result]
         body = {"results": errors, "sequence_number": node.client.reflected}
+    if warnings := [text for answer in answers if isinstance(answer, Rows) for text in answer.warnings]:
+        body["warnings"] = warnings
     if "timings" in options:
         body["time"] = time.monotonic() - began
     if "raft_index" in options:
@@ -367,7 +382,9 @@ def as_result(answer: Rows | str, *, associative: bool = False, blob_array: bool
 
 def _types(answer: Rows) -> Iterator[str]:
     """Yield each column's declared type, or else the type of its first non-null value."""
-    for at, (_, declared) in enumerate(zip_longest(answer.columns, answer.types, fillvalue="")):
+    for at, (_, declared) in enumerate(
+        zip_longest(answer.columns, answer.types[: len(answer.columns)], fillvalue="")
+    ):
         first = next((row[at] for row in answer.rows if row[at] is not None), None)
         # "num" is SQLite's word for an expression that gives some number
         yield declared.lower() if declared not in ("", "NUM") else _TYPE_NAMES.get(type(first), "")

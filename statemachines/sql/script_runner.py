@@ -53,6 +53,7 @@ class ScriptRunner:
         show: Callable[[Sequence[str], Sequence[Rows]], None],
         *,
         with_ids: bool = False,
+        foreign_keys: str = "",
     ) -> None:
         """Create a runner for one script.
 
@@ -61,12 +62,13 @@ class ScriptRunner:
             reader: sends the queries, at the user's read level.
             show: called with the statements and results of each command.
             with_ids: whether `last_id` must be exact in each result, which limits batching.
+            foreign_keys: the `foreign_keys` of the shell's previous runner.
         """
         self._client = client
         self._reader = reader
         self._show = show
         self._with_ids = with_ids
-        self._script = SqlScript()
+        self._script = SqlScript(foreign_keys=foreign_keys)
         self._count = 0
         self.notes: list[str] = []
         self.last_completed = 0
@@ -79,6 +81,11 @@ class ScriptRunner:
         """Whether statements are buffered until more input, such as a `commit`, arrives."""
         return self._script.is_open
 
+    @property
+    def foreign_keys(self) -> str:
+        """`on` or `off`, as `pragma foreign_keys` was last set, or ""."""
+        return self._script.foreign_keys_at(self._count + 1)
+
     def run(self, statements: list[str], *, more: bool) -> list[Rows]:
         """Run statements and return their results. With `more`, a transaction may stay open for the next call.
 
@@ -89,8 +96,18 @@ class ScriptRunner:
         if not self.is_open:
             statements = _without_shadow_tables(statements)
             # A script that rebuilds a table runs as one command, so that foreign keys are checked only at its end.
-            whole = SqlScript.rebuilds(statements) and _size(statements) <= _MAX_COMMAND_BYTES
-            self._script = SqlScript(whole=whole, before=self._count, pragmas=Database.HEADER_PRAGMAS)
+            before_pragma = takewhile(lambda text: not _sets_foreign_keys(text), statements)
+            whole = (
+                not self.foreign_keys
+                and SqlScript.rebuilds(before_pragma)
+                and _size(statements) <= _MAX_COMMAND_BYTES
+            )
+            self._script = SqlScript(
+                whole=whole,
+                before=self._count,
+                pragmas=Database.HEADER_PRAGMAS,
+                foreign_keys=self.foreign_keys,
+            )
         self._count += len(statements)
         answers, at = list[Rows](), 0
         while at < len(statements):
@@ -145,7 +162,7 @@ class ScriptRunner:
         while len(joined) > 1:
             self.sent_range = joined[0][0][0], joined[-1][0][0]
             try:
-                answers = self._execute([text for steps in joined for _, text in steps])
+                answers = self._execute([step for steps in joined for step in steps])
             except SqlError as error:
                 joined = joined[: error.statement if error.statement >= 0 else len(joined) // 2]
                 continue
@@ -175,12 +192,15 @@ class ScriptRunner:
             raise
 
     def _finish(self) -> list[Rows]:
-        script, self._script = self._script, SqlScript()
-        if script.waiting:
-            raise StatementRejected(
-                f"no commit followed the last begin: its {script.waiting} statements did not run"
-            )
-        answers = self._run_steps(script.rest())
+        script = self._script
+        try:
+            if script.waiting:
+                raise StatementRejected(
+                    f"no commit followed the last begin: its {script.waiting} statements did not run"
+                )
+            answers = self._run_steps(script.rest())
+        finally:
+            self._script = SqlScript(foreign_keys=self.foreign_keys)
         self.notes += [f"ignored, since it has no effect here: {setting}" for setting in script.settings]
         if script.undone:
             self.notes.append(f"did not run, since a rollback follows: {script.undone:,} of the statements")
@@ -191,7 +211,7 @@ class ScriptRunner:
             return []
         texts = [text for _, text in steps]
         try:
-            answers = self._run_atomically(texts)
+            answers = self._run_atomically(steps)
         except SqlError as error:
             if HEADER_PRAGMA_REJECTED.match(error.reason):
                 # The cluster is below feature level 7, or has migrations. The rest of a dump must still load.
@@ -203,6 +223,7 @@ class ScriptRunner:
 
     def _report(self, steps: Steps, answers: Sequence[Rows]) -> None:
         self.last_completed = steps[-1][0]
+        self.notes += [f"warning: {warning}" for rows in answers for warning in rows.warnings]
         self._show([text for _, text in steps], answers)
 
     def _rejection(self, steps: Steps, error: SqlError) -> StatementRejected:
@@ -212,10 +233,11 @@ class ScriptRunner:
         needs_later_rows = error.reason.startswith(_FOREIGN_KEY_FAILED)
         return StatementRejected(f"{place}{error.reason}{undone}", needs_later_rows=needs_later_rows)
 
-    def _run_atomically(self, statements: Sequence[str]) -> list[Rows]:
+    def _run_atomically(self, steps: Steps) -> list[Rows]:
         """Run statements as one atomic request, and return their results."""
-        if len(statements) == 1:
-            return [self._run_single(statements[0])]
+        if len(steps) == 1:
+            return [self._run_single(steps[0])]
+        statements = [text for _, text in steps]
         if (size := _size(statements)) > _MAX_COMMAND_BYTES:
             raise SqlError(
                 f"statements that run together have {size:,} bytes, but the limit is {_MAX_COMMAND_BYTES:,}: "
@@ -223,32 +245,52 @@ class ScriptRunner:
                 -1,
             )
         if SqlScript.rebuilds(statements):  # the explicit pragma makes older nodes reject the rebuild
-            return self._execute(statements, _SUSPEND_FOREIGN_KEYS)
+            return self._execute(steps, _SUSPEND_FOREIGN_KEYS)
         try:
-            return self._execute(statements)
+            return self._execute(steps)
         except SqlError as error:
             if error.statement < 0 or not error.reason.startswith(_FOREIGN_KEY_FAILED):
                 raise
-        return self._execute(statements, _DEFER_FOREIGN_KEYS)  # rows may precede those that they refer to
+        return self._execute(steps, _DEFER_FOREIGN_KEYS)  # rows may precede those that they refer to
 
-    def _execute(self, statements: Sequence[str], *settings: Statement) -> list[Rows]:
-        """Run `settings` and then the statements as one command. Return the results of the statements only."""
-        setting_count = len(settings)
+    def _execute(self, steps: Steps, *settings: Statement) -> list[Rows]:
+        """Run statements as one command, each under the script's `pragma foreign_keys`, and return their results.
+
+        `settings` apply to the whole command. They come last, so that no drop takes them for the user's own pragma.
+        """
+        request, places, mode = list[Statement](), list[int](), ""
+        for number, text in steps:
+            if _sets_foreign_keys(text):
+                mode = "off"  # `SqlScript` keeps no other value
+            elif (wanted := self._script.foreign_keys_at(number)) not in ("", mode):
+                mode = wanted
+                request.append(Statement(f"pragma foreign_keys = {mode}"))
+            places.append(len(request))
+            request.append(Statement(text))
         try:
-            return self._client.call(Sql.execute, [*settings, *map(Statement, statements)])[setting_count:]
+            answers = self._client.call(Sql.execute, [*request, *settings])
         except SqlError as error:
             if _REJECTED_BY_EARLIER_RELEASE.match(error.reason):
                 raise SqlError(_UPGRADE_ADVICE, -1) from error
-            raise SqlError(error.reason, max(error.statement - setting_count, -1)) from error
+            raise SqlError(
+                error.reason, places.index(error.statement) if error.statement in places else -1
+            ) from error
+        return [answers[place] for place in places]
 
-    def _run_single(self, statement: str) -> Rows:
+    def _run_single(self, step: tuple[int, str]) -> Rows:
+        _, statement = step
         if SqlStatement.of(statement).main_verb in _READ_VERBS:
             try:
                 return self._reader.call(Sql.select, [Statement(statement)])[0]
             except SqlError as error:
                 if error.reason != _QUERY_REJECTED:  # a pragma may write
                     raise
-        return self._client.call(Sql.execute, [Statement(statement)])[0]
+        return self._execute([step])[0]
+
+
+def _sets_foreign_keys(statement: str) -> bool:
+    name, value = SqlScript.pragma(statement)
+    return name == "foreign_keys" and bool(value)
 
 
 def _without_shadow_tables(statements: list[str]) -> list[str]:

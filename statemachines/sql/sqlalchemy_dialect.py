@@ -63,7 +63,15 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
                 "in raftlog:///demo"
             )
         arguments: dict[str, Any] = {}
-        for name in ("timeout", "isolation_level", "machine", "reads", "limit_factor", "transactions"):
+        for name in (
+            "timeout",
+            "isolation_level",
+            "machine",
+            "reads",
+            "limit_factor",
+            "foreign_keys",
+            "transactions",
+        ):
             if name in options:
                 if not isinstance(value := options.pop(name), str):
                     raise exc.ArgumentError(f"the URL has {name} more than once: give one")

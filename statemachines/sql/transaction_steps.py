@@ -22,6 +22,8 @@ _OPTIONS_LEVEL = 7
 """The feature level from which a transaction has its own pragmas."""
 _ORDERED_LEVEL = 9
 """The feature level from which digests cover the order of rows, and the pages of a result share their random values."""
+KEY_MODES_LEVEL: Final = 10
+"""The feature level from which `drop table` obeys `pragma foreign_keys`."""
 CHANGE_VERBS: Final = ("insert", "update", "delete", "replace")
 OFF: Final = frozenset(("off", "0", "no", "false"))
 """The values that turn a pragma off."""
@@ -66,6 +68,17 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True):
     """
     max_wait: float | None = None
     """The seconds for which `Sql.transact` may wait for the write lock."""
+    key_mode: str = ""
+    """What the program has said about foreign keys, as for `Database.declare_key_mode`.
+
+    `foreign_keys` cannot express this, because a node that recognizes a rebuild turns that field off too.
+    """
+
+    def key_mode_in(self, db: Database) -> str:
+        """Return the transaction's mode, or else that of the database."""
+        mode = self.key_mode or db.default_key_mode
+        # A client or node of an earlier release turns foreign keys off without changing the mode.
+        return "" if mode == "on" and not self.foreign_keys else mode
 
 
 class Step(msgspec.Struct, array_like=True, frozen=True):
@@ -116,7 +129,12 @@ class StepAnswer(msgspec.Struct, array_like=True):
     without_keys: bool = False
     """Whether the transaction continues with foreign keys off, which keeps the rows that refer to a rebuilt table."""
     types: list[str] = []
-    """The declared column types, if `Step.typed` requested them."""
+    """The declared column types, if `Step.typed` requested them, followed by the `warnings`."""
+
+    @property
+    def warnings(self) -> list[str]:
+        """The warnings of a commit. A field of their own would change the recorded results of old logs."""
+        return self.types[len(self.columns or ()) :]
 
 
 class StepOptions(msgspec.Struct, array_like=True, frozen=True):
@@ -181,6 +199,7 @@ class StepRunner:
         self._transaction: Final = transaction
         self._reads: Final = reads
         self._savepoints = Savepoints()
+        self.has_rolled_back = False
         self._pragmas = transaction.pragmas
         self._first_pages: dict[str, int] = {}
         """For each statement with a paged result, the index of the step that returned the first page."""
@@ -230,6 +249,7 @@ class StepRunner:
         if statement.savepoint is not None:
             savepoint = Savepoint(*statement.savepoint)
             self._savepoints.apply(savepoint)
+            self.has_rolled_back |= savepoint.verb == "rollback"
             if not self._reads:
                 self._db.savepoint(savepoint.statement)
             return StepAnswer(None, [], -1, 0)
@@ -276,6 +296,14 @@ class StepRunner:
             if cursor.rowcount < 0:  # not a write: `lastrowid` would come from another transaction
                 return StepAnswer(columns, rows, -1, 0)
             return StepAnswer(columns, rows, cursor.rowcount, cursor.lastrowid or 0)
+
+
+def parse_foreign_keys(option: bool | str) -> bool:
+    """Return whether the option `foreign_keys` of a URL or a request is on. Raise `ValueError` for a wrong value."""
+    value = str(option).strip().lower()
+    if value not in (*OFF, "on", "1", "yes", "true"):
+        raise ValueError(f"foreign_keys must be 'on' or 'off', not {option!r}")
+    return value not in OFF
 
 
 def with_pragma(pragmas: Sequence[str], name: str, value: str) -> tuple[str, ...]:

@@ -12,7 +12,13 @@ import msgspec
 from raftlog.core.versions import LEVEL, MIGRATES_ATOMICALLY
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
-from raftlog.machine.protocols import FollowsVersion, KeepsFiles, MigratesInTransaction, SharesFiles
+from raftlog.machine.protocols import (
+    FollowsFeatureLevel,
+    FollowsVersion,
+    KeepsFiles,
+    MigratesInTransaction,
+    SharesFiles,
+)
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_machine import StateMachine
@@ -76,8 +82,10 @@ class ClassVersions:
         def migrate_from(old: StateMachine) -> None:
             nonlocal migrated
             migrated = old
+            _reach_feature_level(old, level)
             for make in successors:
                 old, migrated = migrated, self._create(make)
+                _reach_feature_level(migrated, level)
                 migrated._succeed(old)
             _reach_version(migrated, version)
             # A state that no snapshot can hold would stop compaction, and no later code could take it over.
@@ -125,6 +133,11 @@ def _copy_state(source: StateMachine, target: StateMachine, version: int) -> Sta
     else:
         target.restore(source.write(source.capture()), version)
     return target
+
+
+def _reach_feature_level(machine: StateMachine, level: int) -> None:
+    if isinstance(machine, FollowsFeatureLevel):
+        machine.reach_feature_level(level)
 
 
 def _reach_version(machine: StateMachine, version: int) -> None:

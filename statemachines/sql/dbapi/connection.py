@@ -49,9 +49,9 @@ from statemachines.sql.dbapi.transaction import (
     run_autocommit,
 )
 from statemachines.sql.dump import dump
-from statemachines.sql.errors import Locked
+from statemachines.sql.errors import Locked, Writes
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import CHANGE_VERBS, OFF, Step, StepAnswer
+from statemachines.sql.transaction_steps import CHANGE_VERBS, OFF, Step, StepAnswer, parse_foreign_keys
 from statemachines.sql.values import Value
 from statemachines.sql.write_admission import LEVEL_PROBE
 
@@ -166,6 +166,7 @@ class Connection:
         machine: str = "",
         limit_factor: int | str = 1,
         reads: str = "linearizable",
+        foreign_keys: bool | str | None = None,
     ) -> None:
         """Connect to a cluster. Arguments that are not listed here mean the same as in `sqlite3`.
 
@@ -178,6 +179,8 @@ class Connection:
             machine: the name of the database, if the cluster has several.
             limit_factor: multiplies the limits on the steps and the growth of a transaction, by up to 1,000.
             reads: `lease` lets the leader answer reads without asking its followers (`raftlog docs read-consistency`).
+            foreign_keys: `on` or `off`, for a program that sends no `pragma foreign_keys`. With `off`, commits check
+                no references, as in `sqlite3`.
         """
         if isinstance(limit_factor, str) and limit_factor.strip().isdecimal():
             limit_factor = int(limit_factor)
@@ -200,9 +203,13 @@ class Connection:
         self.total_changes = 0
         self.level = "SERIALIZABLE"
         """The name of the isolation level, for libraries that ask."""
-        self._foreign_keys = True
-        self._has_enabled_keys = False
-        """Whether foreign keys would be on in `sqlite3`, where they are off at first."""
+        self._key_mode = ""
+        """What the program has said about foreign keys: see `Transaction.key_mode`."""
+        if foreign_keys is not None:
+            self._key_mode = "on" if parse_foreign_keys(foreign_keys) else "unchecked"
+        self._off_mode = "unchecked" if self._key_mode == "unchecked" else "off"
+        self._has_dropped = False
+        """Whether the open transaction has dropped a table."""
         self._expects_keys_off = False
         """Whether a transaction has ignored `pragma foreign_keys = off`, and the keys would be off in `sqlite3`."""
         self._flags = set[str]()
@@ -679,16 +686,10 @@ class Connection:
             return empty_result
         if kind.foreign_keys is not None:
             if not kind.foreign_keys:
-                return StepAnswer(["foreign_keys"], [[int(self._foreign_keys)]], -1, 0)
-            if self._transaction is None or (self._begun_by_method and self._transaction.is_empty):
-                self._foreign_keys = self._has_enabled_keys = kind.foreign_keys not in OFF
-                if self._transaction is not None:
-                    self._rollback()
-                    self.begin()
-            self._expects_keys_off = (
-                kind.foreign_keys in OFF and self._foreign_keys and not self._has_enabled_keys
-            )
-            return empty_result  # within a transaction, SQLite ignores it, too
+                return StepAnswer(["foreign_keys"], [[int(self._read_foreign_keys())]], -1, 0)
+            self._set_foreign_keys(on=kind.foreign_keys not in OFF)
+            return empty_result
+        self._has_dropped |= kind.verb == "drop" and SqlScript.words(step.sql)[1:2] == ["table"]
         keeps_children = self._expects_keys_off and kind.verb == "drop" and self._may_cascade(step.sql)
         if kind.verb == "savepoint" and self._transaction is None:
             self._begin("deferred")
@@ -701,6 +702,7 @@ class Connection:
                 step,
                 kind.verb,
                 foreign_keys=self._foreign_keys and not keeps_children,
+                key_mode="off" if keeps_children else self._key_mode,
                 pragmas=self._transaction_pragmas,
                 limit_factor=self._limit_factor,
                 max_wait=self._max_wait,
@@ -713,8 +715,45 @@ class Connection:
             self._commit()
             return empty_result
         if keeps_children:
-            transaction.suspend_foreign_keys()
+            transaction.set_key_mode("off")
         return transaction.run_paged(step)
+
+    @property
+    def _foreign_keys(self) -> bool:
+        return self._key_mode in ("", "on")
+
+    def _read_foreign_keys(self) -> bool:
+        """Return the value of `pragma foreign_keys`. Migration tools restore the value that they have read."""
+        if self._key_mode:
+            return self._foreign_keys
+        try:
+            answer = self._client.call(
+                Sql.ask, new_transaction(foreign_keys=True), Step("pragma default_foreign_keys")
+            )
+        except Writes:  # the node runs an earlier release
+            return True
+        except CallError as error:
+            raise to_operational_error(error) from error
+        return answer.rows != [["off"]]
+
+    def _set_foreign_keys(self, *, on: bool) -> None:
+        """Run `pragma foreign_keys`, which has no effect wherever `sqlite3` would be within a transaction."""
+        mode, transaction = "on" if on else self._off_mode, self._transaction
+        if transaction is None:
+            self._key_mode = mode
+        elif (
+            mode != self._key_mode
+            and self._begun_by_method
+            and not (self._node_has_changes or transaction.savepoints.names or transaction.is_in_doubt)
+        ):
+            if self._has_dropped:  # the drop must keep its mode, and `sqlite3` has committed it too
+                self._commit()
+                self._key_mode = mode
+                self.begin()
+            else:
+                transaction.set_key_mode(mode)
+                self._key_mode = mode
+        self._expects_keys_off = not on and not self._key_mode
 
     def _may_cascade(self, drop: str) -> bool:
         """Return whether another table has a foreign key action on the table that a statement drops."""
@@ -793,13 +832,14 @@ class Connection:
             reading.abandon()
 
     def _begin(self, mode: str) -> None:
-        self._ends_with_savepoint = self._begun_by_method = self._node_has_changes = False
+        self._ends_with_savepoint = self._begun_by_method = self._node_has_changes = self._has_dropped = False
         self._flags.discard("defer_foreign_keys")
         previous = self._last_transaction
         transaction = ClientTransaction(
             self._client,
             new_transaction(
                 foreign_keys=self._foreign_keys,
+                key_mode=self._key_mode,
                 mode=mode,
                 pragmas=self._transaction_pragmas,
                 limit_factor=self._limit_factor,

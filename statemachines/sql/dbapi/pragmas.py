@@ -27,7 +27,7 @@ _WITHOUT_EFFECT = (
 def is_local(statement: str) -> bool:
     """Return whether a statement is a pragma that the client answers without a node."""
     name, value = SqlScript.pragma(statement)
-    if not name or name in Database.HEADER_PRAGMAS or name in FLAGS:
+    if name in ("", "default_foreign_keys") or name in Database.HEADER_PRAGMAS or name in FLAGS:
         return False
     if name in _WITHOUT_EFFECT or (name in _ALWAYS_OFF and value in ("", "off", "0", "false", "no")):
         return True

@@ -8,6 +8,7 @@ commit in batches, called parts.
 import os
 import sqlite3
 import time
+import warnings
 from collections.abc import Callable
 from secrets import randbits
 from typing import Literal, NoReturn, TypeVar
@@ -69,6 +70,7 @@ _REJECTIONS: dict[_State, str] = {
 def new_transaction(
     *,
     foreign_keys: bool,
+    key_mode: str = "",
     mode: str = "deferred",
     pragmas: tuple[str, ...] = (),
     limit_factor: int = 1,
@@ -77,7 +79,7 @@ def new_transaction(
     """Return a transaction with a random id and the current time."""
     mode = "immediate" if mode == "exclusive" else mode
     id, now = randbits(_ID_BITS) | 1, time.time_ns() // 1000
-    return Transaction(id, now, foreign_keys, mode, pragmas, limit_factor, max_wait=max_wait)  # type: ignore[arg-type]
+    return Transaction(id, now, foreign_keys, mode, pragmas, limit_factor, "commit", max_wait, key_mode)  # type: ignore[arg-type]
 
 
 def run_autocommit(
@@ -86,6 +88,7 @@ def run_autocommit(
     verb: str,
     *,
     foreign_keys: bool,
+    key_mode: str = "",
     pragmas: tuple[str, ...] = (),
     limit_factor: int = 1,
     max_wait: float | None = None,
@@ -98,7 +101,11 @@ def run_autocommit(
     writes, `on_counters` gets the answer of `COUNTERS` from the same command.
     """
     transaction = new_transaction(
-        foreign_keys=foreign_keys, pragmas=pragmas, limit_factor=limit_factor, max_wait=max_wait
+        foreign_keys=foreign_keys,
+        key_mode=key_mode,
+        pragmas=pragmas,
+        limit_factor=limit_factor,
+        max_wait=max_wait,
     )
     try:
         if verb in _READ_VERBS:
@@ -116,6 +123,7 @@ def run_autocommit(
             raise
         if on_counters is not None and answers[1].failure is None:
             on_counters(answers[1])
+        _warn(answers)
         return _raise_if_failed(answers[0])
     except SqlError as error:
         if error.statement >= 0:  # the leader's dry run has failed, and not a check at the commit
@@ -261,6 +269,12 @@ class ClientTransaction:
         """Run no foreign key actions in the whole transaction. The commit still checks the references."""
         self._transaction = msgspec.structs.replace(self._transaction, foreign_keys=False)
 
+    def set_key_mode(self, mode: str) -> None:
+        """Change the foreign key mode of the whole transaction, whose statements so far must not depend on it."""
+        self._transaction = msgspec.structs.replace(
+            self._transaction, foreign_keys=mode == "on", key_mode=mode
+        )
+
     def run_paged(self, step: Step) -> StepAnswer:
         """Run a statement, and fetch all pages of its result."""
         answer = page = self.run(step)
@@ -397,7 +411,7 @@ class ClientTransaction:
         self._upload_parts()
         epoch = self._enter("committing")
         try:
-            self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+            answers = self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
         except (CallFailed, MachineError) as error:  # only these errors prove that this request had no effect
             if self._epoch != epoch:  # a signal handler has repeated the commit
                 raise _unknown_outcome(error) from error
@@ -405,6 +419,7 @@ class ClientTransaction:
                 self._state = "open"
             raise
         self._state, self._steps = "ended", []
+        _warn(answers)
 
     def _repeat_commit(self) -> None:
         """Commit again after an unknown outcome. A failure proves nothing, because the first request may yet arrive."""
@@ -414,7 +429,7 @@ class ClientTransaction:
             raise _unknown_outcome("repeating a commit needs feature level 9; call rollback()")
         self._epoch += 1
         try:
-            self._client.call(
+            answers = self._client.call(
                 Sql.transact, msgspec.structs.replace(self._transaction, purpose="repeat"), steps, self._parts
             )
         except Outdated as error:
@@ -422,6 +437,7 @@ class ClientTransaction:
         except (CallError, MachineError) as error:
             raise _unknown_outcome(error) from error
         self._state, self._steps = "ended", []
+        _warn(answers)
 
     def _upload_parts(self) -> None:
         """Upload the oldest statements in batches, until the remaining statements fit into one command."""
@@ -474,6 +490,12 @@ class ClientTransaction:
                 "beginning"
             ) from None
         raise to_operational_error(error) from error
+
+
+def _warn(answers: list[StepAnswer]) -> None:
+    for warning in answers[-1].warnings if answers else ():
+        # Without a registry, Python also shows a second loss that has the same text.
+        warnings.warn_explicit(warning, RuntimeWarning, "<sql>", 1, module=__name__)
 
 
 def _unknown_outcome(cause: object) -> sqlite3.OperationalError:

@@ -112,7 +112,8 @@ class DatabaseWrapper(base.DatabaseWrapper):
             self.settings_dict = settings
         for name in ("uri", "check_same_thread"):
             del arguments[name]
-        return {**arguments, "database": host}
+        # Django's own backend turns foreign keys on for each connection.
+        return {"foreign_keys": True, **arguments, "database": host}
 
     def get_new_connection(self, conn_params: dict[str, Any]) -> dbapi.Connection:
         """Open a connection. Django's SQL functions are not registered, because the nodes provide them."""

@@ -239,9 +239,9 @@ def test_a_rebuilt_table_keeps_the_rows_that_refer_to_it(run):
         assert count(machine) == 3
     with pytest.raises(SqlError, match="row 1 of orders refers to"):
         run(machine, (REBUILD[0], *REBUILD[2:]))
-    with pytest.raises(SqlError, match="row 1 of orders refers to"):
-        run(machine, ("pragma foreign_keys = off", "drop table customers"))
     assert (count(machine), count(machine, "customers")) == (3, 2)
+    run(machine, ("pragma foreign_keys = off", "drop table customers"))
+    assert count(machine) == 3
 
 
 @pytest.mark.parametrize("action", ["cascade", "set null"])

@@ -64,6 +64,26 @@ def test_a_node_answers_as_rqlite_does(url):
     copy.close()
 
 
+@pytest.mark.medium
+@pytest.mark.real
+@pytest.mark.parametrize(
+    "option, kept", [("", 0), ("foreign_keys=on", 0), ("foreign_keys=off&transaction", 1)]
+)
+def test_a_drop_obeys_the_request_or_warns(url, option, kept):
+    def call(*statements, option=""):
+        return json.loads(fetch(f"{url}/db/execute?{option}", list(statements))[1])
+
+    call(
+        "create table poll (id integer primary key); create table vote (poll references poll on delete cascade)"
+    )
+    call("insert into poll values (1); insert into vote values (1)")
+    assert fetch(f"{url}/db/execute?foreign_keys=of", ["drop table poll"])[0] == 400
+    response = call("drop table poll", option=option)
+    assert response["results"] == [{}]
+    assert ("vote lost 1 row" in str(response.get("warnings"))) == (not option)
+    assert call("select count(*) from vote", "drop table vote")["results"][0]["values"] == [[kept]]
+
+
 def test_a_redirect_leads_to_the_leader():
     """Only where the leader has an HTTP port, and this node, the first, is not it."""
     here, there = {"role": "follower", "http": "h", "term": 2}, {"role": "leader", "http": "l", "term": 2}

@@ -150,3 +150,19 @@ async def test_the_async_engine_begins_at_the_first_write(client: WaitingClient)
 def test_an_unknown_mode_is_rejected() -> None:
     with pytest.raises(exc.ArgumentError, match="'serializable' or 'sqlite3'"):
         create_engine("raftlog:///anywhere?transactions=lazy")
+
+
+@pytest.mark.parametrize("option, kept", [("", 0), ("?foreign_keys=on", 0), ("?foreign_keys=off", 1)])
+async def test_a_drop_obeys_the_url_or_warns(
+    client: WaitingClient, recwarn: pytest.WarningsRecorder, option: str, kept: int
+) -> None:
+    connect(client).executescript("""
+        create table poll (id integer primary key); create table vote (poll references poll on delete cascade);
+        insert into poll values (1); insert into vote values (1)
+    """)
+    engine = create_async_engine(f"raftlog:///anywhere{option}")
+    async with engine.begin() as db:
+        await db.execute(text("drop table poll"))
+    await engine.dispose()
+    assert connect(client).execute("select count(*) from vote").fetchone() == (kept,)
+    assert any("vote lost 1 row" in str(warning.message) for warning in recwarn) == (not option)

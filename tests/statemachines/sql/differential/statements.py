@@ -72,7 +72,7 @@ WRITES = (
     "insert into job (worker, data) values (?, :value)",
     "insert into job (worker) values (?) returning id",
     "delete from job where worker = ?",
-    "insert into extra (n) values ('extra ' || ?)",  # numbers could make the table look like a copy of `team`
+    "insert into extra (n) values ('extra ' || ?)",
 )
 CONFLICT_CLAUSES = (
     "insert or rollback into team (id, name) values (?, 'team ' || ?)",

@@ -1,0 +1,197 @@
+"""`drop table` obeys what its caller said about foreign keys, and otherwise warns of the rows that it removes."""
+
+import sqlite3
+from contextlib import closing, nullcontext
+
+import msgspec
+import pytest
+
+from raftlog import Context, SqlMachine, command, encode_call
+from raftlog.machine.applying.class_versions import ClassVersions
+from statemachines.sql import Sql, SqlError, Statement
+from statemachines.sql.script_runner import ScriptRunner, StatementRejected
+from tests.statemachines.sql.in_process_client import LocalClient, connect
+
+pytestmark = pytest.mark.filterwarnings("error")
+
+SCHEMA = """
+    create table person (id integer primary key, name);
+    create table post (id integer primary key, author references person (id) on delete cascade);
+    create table reply (post references post on delete cascade);
+    create table pet (owner references person (id) on delete set null);
+    insert into person values (1, 'ann'), (2, 'ben'); insert into post values (1, 1), (2, 2);
+    insert into reply values (1); insert into pet values (2), (null)
+"""
+COUNTS = "select count(*), (select count(*) from reply), (select count(owner) from pet) from post"
+KEPT, LOST = (2, 1, 1), (0, 0, 0)
+LOSSES = "pet lost 1 reference in owner, post lost 2 rows, reply lost 1 row"
+DROP = "drop table person"
+REBUILD = f"""create table person_new (id integer primary key, name); insert into person_new select * from person;
+    {DROP}; alter table person_new rename to person"""
+LOSSY_REBUILD = REBUILD.replace("from person", "from person where id = 1")
+SCRIPTS = {
+    "plain": DROP,
+    "saved": f"create table saved as select * from person; {DROP}",
+    "rebuild": REBUILD,
+    "lossy": LOSSY_REBUILD,
+    "replace": f"{DROP}; create table person (id); insert into person values (1); create unique index i on person (id)",
+    "renamed": "alter table person rename to old; create table person as select * from old; drop table old",
+}
+
+
+@pytest.fixture
+def client():
+    client = LocalClient(replicas=1)
+    client.call(Sql.load, SCHEMA)
+    return client
+
+
+def counts(client):
+    return connect(client).execute(COUNTS).fetchone()
+
+
+def shell(client, script, foreign_keys=""):
+    runner = ScriptRunner(client, client, lambda *_: None, foreign_keys=foreign_keys)
+    runner.run(script.strip(";").split(";"), more=False)
+    return runner
+
+
+def one_by_one(connection, script):
+    for sql in script.split(";"):
+        connection.execute(sql)
+    connection.commit()
+
+
+ENTRANCES = {
+    "driver": lambda client, pragma, sql: one_by_one(connect(client, autocommit=True), pragma + sql),
+    "transaction": lambda client, pragma, sql: one_by_one(connect(client), f"{pragma} begin; {sql}"),
+    "execute": lambda client, pragma, sql: client.call(Sql.execute, [Statement(pragma + sql)]),
+    "load": lambda client, pragma, sql: client.call(Sql.load, pragma + sql),
+    "shell": lambda client, pragma, sql: shell(client, f"{pragma} begin; {sql}; commit"),
+    "typed": lambda client, pragma, sql: shell(client, sql, pragma and shell(client, pragma).foreign_keys),
+}
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize("value", ["on", "off"])
+def test_a_drop_after_the_pragma_acts_as_in_sqlite(client, entrance, script, value):
+    pragma = f"pragma foreign_keys = {value};"
+    ENTRANCES[entrance](client, pragma, SCRIPTS[script])
+    with closing(sqlite3.connect(":memory:")) as original:
+        original.executescript(f"{SCHEMA}; {pragma} {SCRIPTS[script]}")
+        assert counts(client) == original.execute(COUNTS).fetchone()
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+@pytest.mark.parametrize(
+    "value, pragma, expected",
+    [("on", "", LOST), ("off", "", KEPT), ("off", "pragma foreign_keys = on;", LOST)],
+)
+def test_the_setting_speaks_for_callers_without_a_pragma(client, entrance, value, pragma, expected):
+    shell(client, f"pragma default_foreign_keys = {value}")
+    chunks = list(client.machine.db.view().chunks())
+    client.replicas[0] = Sql()
+    client.replicas[0].db.replace(chunks)
+    assert connect(client).execute("pragma foreign_keys").fetchone() == (value == "on",)
+    ENTRANCES[entrance](client, pragma, LOSSY_REBUILD)
+    assert counts(client) == expected
+
+
+def test_a_failed_command_leaves_the_setting(client):
+    with pytest.raises(SqlError, match="must be on, off or unset"):
+        client.call(
+            Sql.execute, [Statement(f"pragma default_foreign_keys = {word}") for word in ("off", "of")]
+        )
+    assert connect(client).execute("pragma default_foreign_keys").fetchone() == ("unset",)
+
+
+def test_only_the_option_lets_other_statements_break_references(client):
+    script = "pragma foreign_keys = off; delete from person"
+    with pytest.raises(sqlite3.IntegrityError, match="which is missing"):
+        connect(client).executescript(script)
+    connect(client, foreign_keys="off").executescript(script)
+    assert counts(client) == KEPT
+
+
+def test_a_drop_keeps_the_rows_after_a_pragma_within_its_transaction(client):
+    one_by_one(connect(client), f"begin; update person set name = ''; pragma foreign_keys = off; {DROP}")
+    assert counts(client) == KEPT
+
+
+def test_the_shell_rejects_a_lossy_rebuild_without_a_pragma(client):
+    with pytest.raises(StatementRejected, match="which is missing"):
+        shell(client, LOSSY_REBUILD)
+
+
+def test_the_pragma_works_where_sqlite3_would_have_begun_no_transaction(client):
+    connection = connect(client, foreign_keys=True)
+    connection.begin()
+    one_by_one(
+        connection,
+        f"{COUNTS}; create table t (x); pragma foreign_keys = off; {DROP}; pragma foreign_keys = on",
+    )
+    assert counts(client) == KEPT
+
+
+@pytest.mark.parametrize("entrance", ["driver", "transaction"])
+def test_the_driver_warns_of_lost_rows(client, entrance):
+    with pytest.warns(RuntimeWarning, match=LOSSES):
+        ENTRANCES[entrance](client, "", DROP)
+    assert counts(client) == LOST
+
+
+@pytest.mark.parametrize("script", [REBUILD, f"savepoint s; {DROP}; rollback to s"])
+def test_a_transaction_that_loses_nothing_has_no_warning(client, script):
+    ENTRANCES["transaction"](client, "", script)
+    assert counts(client) == KEPT
+
+
+@pytest.mark.parametrize(
+    "drop",
+    [
+        lambda client: shell(client, DROP).notes,
+        lambda client: client.call(Sql.load, DROP).warnings,
+        lambda client: client.call(Sql.execute_each, [Statement(f"{DROP}; select 1")])[0].warnings,
+    ],
+    ids=["shell", "load", "execute_each"],
+)
+def test_a_request_returns_the_warning(client, drop):
+    [warning] = drop(client)
+    assert LOSSES in warning
+
+
+def test_a_result_of_level_9_keeps_its_bytes(client):
+    result = client.machine.apply(encode_call(Sql.execute, [Statement(DROP)]), Context(level=9))
+    assert result.body == msgspec.msgpack.encode([[[], [], 0, 0, []]])
+
+
+class Blog(SqlMachine):
+    migrations = (SCHEMA,)
+
+    @command
+    def run(self, script: str) -> None:
+        for sql in script.split(";"):
+            self.db.execute(sql)
+
+
+@pytest.mark.parametrize("value, expected", [("", LOST), ("= on", LOST), ("= off", KEPT)])
+def test_a_command_of_a_class_obeys_the_pragma_or_logs_its_losses(caplog, value, expected):
+    blog = Blog()
+    blog.run(f"pragma foreign_keys {value}; {DROP}")
+    assert blog.db.execute(COUNTS).fetchone() == expected
+    assert (LOSSES in caplog.text) == (not value)
+
+
+@pytest.mark.parametrize("level", [9, 10])
+@pytest.mark.parametrize("value, script", [("on", REBUILD), ("off", DROP)])
+def test_a_migration_obeys_the_pragma_from_level_10_on(level, value, script):
+    class Newer(SqlMachine):
+        migrations = (SCHEMA, f"pragma foreign_keys = {value}; {script}")
+
+    versions = ClassVersions(Newer)
+    machine = versions.new_machine(1)
+    with pytest.raises(sqlite3.IntegrityError) if (level, value) == (9, "off") else nullcontext():
+        versions.migrate(machine, 2, level)
+    assert machine.db.execute(COUNTS).fetchone() == (LOST if (level, value) == (10, "on") else KEPT)
+    assert versions.new_machine(2).db.schema_version == 2, "a node needs this instance to restore a snapshot"

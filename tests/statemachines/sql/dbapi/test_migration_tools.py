@@ -1,0 +1,96 @@
+"""With either `pragma foreign_keys`, migration tools leave the same rows as on `sqlite3`."""
+
+import sqlite3
+from contextlib import closing, nullcontext
+from functools import partial
+
+import pytest
+
+from tests.statemachines.sql.in_process_client import LocalClient, connect
+
+SCHEMA = """
+    CREATE TABLE person (id INTEGER PRIMARY KEY, name TEXT, age INTEGER);
+    CREATE TABLE post (id INTEGER PRIMARY KEY, author INTEGER REFERENCES person (id) ON DELETE CASCADE);
+    CREATE TABLE pet (id INTEGER PRIMARY KEY, owner INTEGER REFERENCES person (id) ON DELETE SET NULL);
+    insert into person values (1, 'ann', 30), (2, 'ben', 40); insert into post values (1, 1), (2, 2);
+    insert into pet values (1, 2)
+"""
+
+
+def engine_of(connection):
+    sqlalchemy = pytest.importorskip("sqlalchemy")
+    url = "sqlite://" if isinstance(connection, sqlite3.Connection) else "raftlog:///unused"
+    return sqlalchemy.create_engine(url, creator=lambda: connection, poolclass=sqlalchemy.StaticPool)
+
+
+def with_alembic(connection):
+    migration, operations = (pytest.importorskip(f"alembic.{name}") for name in ("migration", "operations"))
+    with engine_of(connection).connect() as db:
+        op = operations.Operations(migration.MigrationContext.configure(db))
+        with op.batch_alter_table("person", recreate="always") as batch:
+            batch.alter_column("name", nullable=False)
+        db.commit()
+        yield
+        op.drop_table("person")
+        db.commit()
+        yield
+
+
+def with_peewee(connection, *, atomic):
+    peewee, migrate = pytest.importorskip("peewee"), pytest.importorskip("playhouse.migrate")
+    connection.isolation_level = None
+    db = peewee.SqliteDatabase("unused", factory=lambda *_, **__: connection)
+    migrator = migrate.SqliteMigrator(db)
+    for operation in (
+        migrator.add_not_null("person", "name"),
+        migrator.drop_column("person", "age", legacy=True),
+    ):
+        with db.atomic() if atomic else nullcontext():
+            migrate.migrate(operation)
+        yield
+
+
+def with_pandas(connection, *, wrap):
+    pandas, target = pytest.importorskip("pandas"), wrap(connection)
+    for table in ("person", "person", "post"):
+        frame = pandas.read_sql_query(f"select * from {table} where id = 1", target)
+        frame.to_sql(table, target, if_exists="replace", index=False)
+        yield
+
+
+def with_sqlite_utils(connection):
+    db = pytest.importorskip("sqlite_utils").Database(connection)
+    db["person"].transform(not_null={"name"}, drop={"age"})
+    yield
+    db["person"].duplicate("saved")
+    db["person"].drop()
+    yield
+    db["person"].insert({"id": 1}, pk="id")
+    db["post"].transform(rename={"id": "number"})
+    yield
+
+
+TOOLS = {
+    "alembic": with_alembic,
+    "peewee": partial(with_peewee, atomic=False),
+    "peewee in a transaction": partial(with_peewee, atomic=True),
+    "pandas": partial(with_pandas, wrap=lambda connection: connection),
+    "pandas with sqlalchemy": partial(with_pandas, wrap=engine_of),
+    "sqlite-utils": with_sqlite_utils,
+}
+
+
+def rows_after_each_step(connection, tool, value):
+    with closing(connection):
+        connection.executescript(f"{SCHEMA}; pragma foreign_keys = {value}")
+        for _ in TOOLS[tool](connection):
+            tables = connection.execute("select name from sqlite_schema where type = 'table'").fetchall()
+            yield {name: connection.execute(f"select * from {name}").fetchall() for (name,) in tables}
+
+
+@pytest.mark.filterwarnings("error:drop table", "ignore:pandas only supports SQLAlchemy")
+@pytest.mark.parametrize("value", ["on", "off"])
+@pytest.mark.parametrize("tool", TOOLS)
+def test_a_migration_leaves_the_same_rows_as_on_sqlite3(tool, value):
+    expected = list(rows_after_each_step(sqlite3.connect(":memory:"), tool, value))
+    assert list(rows_after_each_step(connect(LocalClient(replicas=1)), tool, value)) == expected
