@@ -296,6 +296,11 @@ class ForeignKeys:
             for statement, mode in zip(statements, modes or key_modes(statements), strict=True)
             if statement.verb != "pragma" and not statement.is_select
         ]
+        if self._inherited_mode == "unchecked" and len({mode == "on" for _, mode in writes}) > 1:
+            # No check at the commit would notice the actions that did not run.
+            raise NotReplicable(
+                "foreign keys cannot be both on and off in one command: send separate requests"
+            )
         drops = [(write, mode) for write, mode in writes if write.words[:2] == ("drop", "table")]
         parents = self._schema.referenced_tables() if drops else set()
         deciding = {mode for drop, mode in drops if drop.table.lower() in parents} or {

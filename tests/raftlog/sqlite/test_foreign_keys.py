@@ -98,6 +98,15 @@ def test_the_setting_speaks_for_callers_without_a_pragma(client, entrance, value
     assert counts(client) == expected
 
 
+@pytest.mark.parametrize("default, reason", [("unset", "which is missing"), ("off", "separate requests")])
+def test_a_request_that_needs_both_values_changes_nothing(client, default, reason):
+    connect(client).execute(f"pragma default_foreign_keys = {default}")
+    script = f"pragma foreign_keys = off; {DROP}; pragma foreign_keys = on; delete from post"
+    with pytest.raises(SqlError, match=reason):
+        client.call(Sql.execute, [Statement(script)])
+    assert counts(client) == KEPT
+
+
 def test_a_failed_command_leaves_the_setting(client):
     with pytest.raises(SqlError, match="must be on, off or unset"):
         client.call(
