@@ -401,7 +401,7 @@ class Database:
         """Run a migration of the state machine's class as a `command`.
 
         Replicas may disagree on the feature level between two commands, so a migration always classifies statements
-        by the rules of the first level. `level`, which must come from the log, decides only how tables are dropped.
+        by the rules of the first level. `level`, which must come from the log, decides only drops and change capture.
         """
 
         def run(context: Context) -> None:
@@ -531,6 +531,11 @@ class Database:
     def level(self) -> int:
         """The feature level in force for the current command."""
         return self._rules.context.level
+
+    @property
+    def agreed_level(self) -> int:
+        """The `level` of a command, or the level at a migration's log position, on which all replicas agree."""
+        return self._foreign_keys.migration_level if self.is_migrating else self.level
 
     @property
     def time(self) -> Micros:

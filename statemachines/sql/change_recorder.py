@@ -19,7 +19,7 @@ from statemachines.sql.subscribers import (
 )
 from statemachines.sql.trigger_bodies import STORED_ROW, trigger_bodies
 from statemachines.sql.values import quoted
-from statemachines.sql.write_graph import WriteGraph, is_capture_exact
+from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL, WriteGraph, is_capture_exact
 
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
@@ -52,8 +52,8 @@ class ChangeRecorder:
         """Run a command's statement through `work`, making sure that the triggers record all its changes."""
         if self._is_paused:
             return work()
-        statement = db.classify(sql)
         is_exact = is_capture_exact(db)
+        statement = db.classify(sql, level=EXACT_CAPTURE_LEVEL if is_exact else None)
         if is_exact and not self._is_inspected:
             self._inspect(db)
         elif not is_exact:
@@ -115,7 +115,8 @@ class ChangeRecorder:
             )
         with self.paused():
             with db.part():
-                if is_capture_exact(db) and (statement := db.classify(sql)).words[:2] == ("drop", "table"):
+                statement = db.classify(sql, level=EXACT_CAPTURE_LEVEL)
+                if is_capture_exact(db) and statement.words[:2] == ("drop", "table"):
                     # The drop's foreign key actions change other tables, whose triggers must record that.
                     remove_triggers(db, statement.table)
                     work()

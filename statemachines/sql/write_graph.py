@@ -28,8 +28,8 @@ _SCHEMA = """
 
 
 def is_capture_exact(db: Database) -> bool:
-    """Return whether the blind spots are covered. Replicas may run a class's migration at different levels."""
-    return db.level >= EXACT_CAPTURE_LEVEL and not db.is_migrating
+    """Return whether the blind spots are covered in the current command or migration."""
+    return db.agreed_level >= EXACT_CAPTURE_LEVEL
 
 
 class WriteGraph:

@@ -388,3 +388,13 @@ async def test_a_copy_with_another_key_warns_when_a_row_changes_that_key():
     world.sql("update t set name = 'z' where id = 1")
     await world.settle()
     assert "outdated rows" in world.status("in").warning
+
+
+@pytest.mark.parametrize("kind", INDIRECT_WRITES)
+async def test_copies_get_the_indirect_writes_of_a_migration(kind):
+    schema, write = INDIRECT_WRITES[kind]
+    world = await copied(schema)
+    db, before = world.groups["sql"].machine.db, world.rows(ALL)
+    db.migrate(lambda _: db.run_script(write), db.context, level=LEVEL)
+    assert world.rows(ALL) != before
+    await assert_equal(world)
