@@ -4,7 +4,7 @@ On the nodes:
 - `machine`: the state machine; `values` and `errors` have its data types.
 - `transaction_steps`, `open_transactions`, `write_lock`: interactive transactions.
 - `write_check`: recognizes the writes that may need large temporary files.
-- `cdc`, `change_recorder`, `trigger_bodies`, `write_graph`, `subscribers`: change data capture.
+- `cdc`, `change_recorder`, `write_graph`, `subscribers`: change data capture.
 - `link_commands`, `links`: links between tables and topics.
 - `rqlite`, `console`: the HTTP API and the console page.
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager, nullcontext
 
 from raftlog import AnswerLater, Database
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
+from statemachines.sql.links.trigger_bodies import STORED_ROW, trigger_bodies
 from statemachines.sql.subscribers import (
     DELETE,
     INTERNAL_TABLES,
@@ -17,7 +18,6 @@ from statemachines.sql.subscribers import (
     layout_id,
     old_and_new_columns,
 )
-from statemachines.sql.trigger_bodies import STORED_ROW, trigger_bodies
 from statemachines.sql.values import quoted
 from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL, WriteGraph, is_capture_exact
 

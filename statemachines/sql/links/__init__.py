@@ -4,5 +4,6 @@
 - `sinks`: writes a topic's records to a table.
 - `commits`: maps recorded changes to log times and indexes.
 - `columns`: describes a table's columns and keys.
+- `trigger_bodies`: the statements that record changes, also for subscribers.
 - `tables`: the internal tables and the errors of links.
 """

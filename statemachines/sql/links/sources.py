@@ -18,8 +18,8 @@ import msgspec
 from raftlog import Database
 from statemachines.sql.links.columns import ROW_IDS, TableColumns
 from statemachines.sql.links.tables import LinkError, has_links
+from statemachines.sql.links.trigger_bodies import trigger_bodies
 from statemachines.sql.subscribers import layout_id, old_and_new_columns, retained_range
-from statemachines.sql.trigger_bodies import trigger_bodies
 from statemachines.sql.values import MOST_BYTES, quoted
 
 READ, BEGIN, END = 4, 5, 6
