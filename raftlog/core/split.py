@@ -77,7 +77,7 @@ class Split(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     problem: str = ""
     """Why the last attempt was withdrawn, or why the next cannot begin."""
     finished_at: Micros = 0
-    """The wall clock time at which the children took over the name; 0 while the split runs."""
+    """The log time at which the children took over the name; 0 while the split runs."""
 
     @property
     def parents(self) -> list[GroupId]:

@@ -292,7 +292,7 @@ class SplitDriver:
             if child not in cluster.leaders:
                 raise _Waiting(f"{listed.name_of(child)} has no leader")
         if (parent := split.next_parent) is None:
-            finished = steps.finish(listed, split, self._node.clock.wall())
+            finished = steps.finish(listed, split, self._log_time)
             await self._commit(listed, finished, f"{split.name} has {split.shards} shards now")
             return
         # A call for all shards needs a moment in which no parent is sealed.
@@ -398,7 +398,7 @@ class SplitDriver:
         assert split.first_parent != META_GROUP, "group 0 is never removed"
         if not (lost := self._lost_parents(listed, split)):
             progress.waited = 0
-        is_early = self._node.clock.wall() < split.finished_at + split.keep_parents
+        is_early = self._log_time < split.finished_at + split.keep_parents
         lost = lost if progress.waited >= _LOST_TIMEOUTS * self._timeout else []
         if is_early and not lost:
             return
@@ -423,6 +423,11 @@ class SplitDriver:
                 f" and their events early, because {listed.name_of(lost[0])} has lost its majority for good"
             )
         await self._commit(listed, removed, text, WARNING if is_early else {})
+
+    @property
+    def _log_time(self) -> Micros:
+        """Group 0's log time, which one wrong clock cannot move. Only a leader has that time."""
+        return self._raft.role.log_time or self._node.clock.wall()
 
     def _lost_parents(self, listed: GroupList, split: Split) -> list[GroupId]:
         """Return the parents without a leader, half of whose nodes have left the cluster. A dead member may return."""

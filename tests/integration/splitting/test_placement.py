@@ -14,7 +14,7 @@ from raftlog.node.splitting.builder import ChildBuilder
 from tests.integration.splitting.test_groups import USERS, Visits, seals_of, visit
 from tests.integration.splitting.test_restore import finish_split, split_half
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
-from tests.support.cluster import cluster_test, run_cluster
+from tests.support.cluster import cluster_test, leader_of, run_cluster
 from tests.support.placement import (
     add_placed,
     begin_split,
@@ -131,3 +131,14 @@ def test_a_restore_with_shards_keeps_the_tolerated_failures(tmp_path, monkeypatc
         result = raftlog(*words, *flags.split(), tmp_path / "new")
         assert f"visits: {replicas}; tolerated node failures: {replicas // 2}" in result.out
         assert ("from 4 to 3" in result.err) == (replicas == 7)
+
+
+@pytest.mark.parametrize("hours", [-1, 1])
+@cluster_test(nodes=3)
+async def test_one_wrong_clock_removes_parents_neither_early_nor_late(world, hours):
+    await add_placed(world, "visits", Visits, shards=1, replicas=3)
+    await split_machine(world, "visits", 2, keep_parents=20_000_000)
+    leader_of(world).node.clock.skew_wall(hours * 3_600_000_000)
+    for groups in 3, 2:
+        await asyncio.sleep(15)
+        assert len(group_list(world).groups) == groups
