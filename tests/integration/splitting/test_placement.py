@@ -1,6 +1,7 @@
 """A split keeps pins and tolerated failures, and changes of placement cover all its groups."""
 
 import asyncio
+from copy import copy
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -138,7 +139,9 @@ def test_a_restore_with_shards_keeps_the_tolerated_failures(tmp_path, monkeypatc
 async def test_one_wrong_clock_removes_parents_neither_early_nor_late(world, hours):
     await add_placed(world, "visits", Visits, shards=1, replicas=3)
     await split_machine(world, "visits", 2, keep_parents=20_000_000)
-    leader_of(world).node.clock.skew_wall(hours * 3_600_000_000)
+    node = leader_of(world).node
+    node.clock = copy(node.clock)  # the hosts share a clock
+    node.clock.skew_wall(hours * 3_600_000_000)
     for groups in 3, 2:
         await asyncio.sleep(15)
         assert len(group_list(world).groups) == groups
