@@ -208,6 +208,8 @@ class Connection:
         if foreign_keys is not None:
             self._key_mode = "on" if parse_foreign_keys(foreign_keys) else "unchecked"
         self._off_mode = "unchecked" if self._key_mode == "unchecked" else "off"
+        self._has_read_default = False
+        """Whether the program has read `pragma foreign_keys` while it had said nothing, and has not said `on` since."""
         self._has_dropped = False
         """Whether the open transaction has dropped a table."""
         self._expects_keys_off = False
@@ -734,11 +736,15 @@ class Connection:
             return True
         except CallError as error:
             raise to_operational_error(error) from error
-        return answer.rows != [["off"]]
+        self._has_read_default = answer.rows != [["off"]]
+        return self._has_read_default
 
     def _set_foreign_keys(self, *, on: bool) -> None:
         """Run `pragma foreign_keys`, which has no effect wherever `sqlite3` would be within a transaction."""
         mode, transaction = "on" if on else self._off_mode, self._transaction
+        # A tool that restores the value it has read, as sqlite-utils does, would have read and left `off` in `sqlite3`.
+        if on and self._has_read_default:
+            mode, self._has_read_default = "" if self._key_mode == "off" else mode, False
         if transaction is None:
             self._key_mode = mode
         elif (

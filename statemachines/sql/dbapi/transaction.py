@@ -272,7 +272,7 @@ class ClientTransaction:
     def set_key_mode(self, mode: str) -> None:
         """Change the foreign key mode of the whole transaction, whose statements so far must not depend on it."""
         self._transaction = msgspec.structs.replace(
-            self._transaction, foreign_keys=mode == "on", key_mode=mode
+            self._transaction, foreign_keys=mode in ("", "on"), key_mode=mode
         )
 
     def run_paged(self, step: Step) -> StepAnswer:

@@ -94,3 +94,23 @@ def rows_after_each_step(connection, tool, value):
 def test_a_migration_leaves_the_same_rows_as_on_sqlite3(tool, value):
     expected = list(rows_after_each_step(sqlite3.connect(":memory:"), tool, value))
     assert list(rows_after_each_step(connect(LocalClient(replicas=1)), tool, value)) == expected
+
+
+@pytest.mark.parametrize("said", ["", "pragma foreign_keys = on"])
+def test_restoring_the_value_that_was_read_does_not_change_what_a_rebuild_keeps(said):
+    def posts_after_rebuild(connection):
+        with closing(connection):
+            connection.executescript(f"{SCHEMA}; {said}")
+            for _ in range(2):
+                (value,) = connection.execute("pragma foreign_keys").fetchone()
+                connection.execute("pragma foreign_keys = off")
+                connection.execute(f"pragma foreign_keys = {value}")
+            connection.executescript("""
+                begin; create table new (id integer primary key, name, age); insert into new select * from person;
+                drop table person; alter table new rename to person; commit
+            """)
+            return connection.execute("select * from post").fetchall()
+
+    assert posts_after_rebuild(connect(LocalClient(replicas=1))) == posts_after_rebuild(
+        sqlite3.connect(":memory:")
+    )
