@@ -62,6 +62,7 @@ MEMBERS: Final[dict[str, dict[Release, str]]] = {
             sink_columns sink_refusals source_commit source_page
         """,
         (0, 3): "source_activity",
+        (0, 5): "sink_lost_rows",
     },
     "statemachines.sql.machine": {
         ORIGINAL: """

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
 from raftlog import AnswerLater, Database
+from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
 from statemachines.sql.links.trigger_bodies import STORED_ROW, trigger_bodies
 from statemachines.sql.subscribers import (
@@ -115,6 +116,7 @@ class ChangeRecorder:
             )
         with self.paused():
             with db.part():
+                note_removal(db, sql)
                 statement = db.classify(sql, level=EXACT_CAPTURE_LEVEL)
                 if is_capture_exact(db) and statement.words[:2] == ("drop", "table"):
                     # The drop's foreign key actions change other tables, whose triggers must record that.

@@ -13,7 +13,7 @@ from raftlog import Context, Database, Result, command, query
 from statemachines.sql.cdc import ChangesPage, FollowedTables, read_page
 from statemachines.sql.change_recorder import reentrant_tables, reject_hidden_replacements
 from statemachines.sql.errors import SqlError
-from statemachines.sql.links import commits, sinks, sources
+from statemachines.sql.links import commits, replaced_tables, sinks, sources
 from statemachines.sql.links.columns import TableColumns, unique_keys
 from statemachines.sql.links.commits import Commit
 from statemachines.sql.links.sinks import Delivery, Refusal, Sink
@@ -194,6 +194,12 @@ class LinkedTables(FollowedTables):
     def sink_columns(self, table: str) -> TableColumns | None:
         """Return the columns of a table, or None if the table is missing or a link cannot use it."""
         return TableColumns.of(self.db, table)
+
+    @query(errors=[LinkError])
+    def sink_lost_rows(self, id: str, table: str) -> int:
+        """Return how many rows a sink's table has lost by being replaced since the sink last wrote to it."""
+        sinks.require_sink(self.db, id)
+        return replaced_tables.lost_rows(self.db, id, table)
 
     @query(errors=[LinkError])
     def sink_refusals(self, id: str, after: int) -> list[Refusal]:

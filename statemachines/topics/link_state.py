@@ -58,6 +58,7 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
     - `reason`: `missing` for a correction before a new snapshot, or `restore` for a correction after a restore.
     - `unique`: the columns and collations of the table's unique indexes at the time of delivery.
     - `nextKey`: the fields of the new primary key, in the deletes before a snapshot that changes the key.
+    - `hashedKey`: the columns of the primary key, if the new row's key was replaced by its hash.
     - `unavailable`: the values that were replaced because the change exceeded 1 MB or `max.message.bytes`. The
       longest values of `before` are replaced first, and then those of `after`.
 
@@ -125,7 +126,7 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
       text if necessary, and a `decimal` column rejects a number that it would round, even in a string.
     - Debezium's `t` (truncate) deletes all rows. It is rejected if the topic has several partitions or source
       tables, or if another link fills the table.
-    - Also rejected are a row over 1 MB, an update or delete with a null in its primary key, and the value
+    - Also rejected are a row over 1 MB, an update or delete with a null in its primary key, and the placeholder
       `__debezium_unavailable_value` where the link cannot keep an existing value.
     - A rejected record is copied unchanged, with the headers `__connect.errors.topic`, `.partition`, `.offset` and
       `.exception.message`.

@@ -18,6 +18,7 @@ import msgspec
 from raftlog import Database
 from statemachines.sql.errors import SqlError
 from statemachines.sql.links.columns import TableColumns
+from statemachines.sql.links.replaced_tables import REPLACED_TABLES_LEVEL, lost_rows, watch_table
 from statemachines.sql.links.tables import LinkError, LinkMoved, has_links
 from statemachines.sql.values import Value, quoted, to_sqlite
 
@@ -92,6 +93,8 @@ class Delivery(msgspec.Struct, array_like=True):
     """The alteration creates the table again, with another primary key. The table must be empty."""
     defers: bool = False
     """Check foreign keys after the last write, so that a row can refer to a later row."""
+    accepts_loss: bool = False
+    """The worker has dealt with the rows that a replacement of the table has lost."""
 
 
 def require_sink(db: Database, id: str) -> Sink:
@@ -106,13 +109,19 @@ def deliver(db: Database, id: str, delivery: Delivery, now: int) -> int:
     """Apply a delivery, store the records that it rejects, and return their number. `now` is in milliseconds.
 
     Raises:
-        LinkMoved: another delivery has already advanced the sink, or the table's definition has changed.
+        LinkMoved: another delivery has already advanced the sink, or the table was altered or replaced.
         LinkError: the sink is unknown, or the table accepts no writes at all.
         SqlError: the alteration failed, or a write aborted the whole command.
     """
     if require_sink(db, id).step != delivery.step:
         raise LinkMoved("another node has gone on with the link")
     _check_table(db, delivery)
+    if db.level >= REPLACED_TABLES_LEVEL and (
+        delivery.writes or delivery.alteration or delivery.accepts_loss
+    ):
+        if not delivery.accepts_loss and lost_rows(db, id, delivery.table):
+            raise LinkMoved(f"the table {delivery.table} was just replaced")
+        watch_table(db, id, delivery.table)
     if db.level < EXACT_COPIES_LEVEL:
         delivery = msgspec.structs.replace(delivery, rules={}, replaces=False, defers=False)
     writes = [

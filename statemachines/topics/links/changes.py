@@ -32,6 +32,8 @@ class _Hints(msgspec.Struct, frozen=True):
     unique: list[dict[str, str]] = []
     next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
     is_keyless: bool = msgspec.field(name="keyless", default=False)
+    hashed_key: list[str] = msgspec.field(name="hashedKey", default_factory=list)
+    unavailable: list[str] = []
 
 
 class Change(msgspec.Struct, gc=False):
@@ -61,6 +63,12 @@ class Change(msgspec.Struct, gc=False):
         """The names of the key's fields. A key that was replaced by its hash has none."""
         names = list(self.key_fields or ())
         return [] if names == ["sha256"] and "sha256" not in (self.row or self.old or ()) else names
+
+    def unhash_key(self, names: list[str]) -> None:
+        """Replace a hashed key's fields by these columns of the new row, if the row has them all."""
+        row = self.row or {}
+        if names and all(name in row for name in names):
+            self.key_fields = {name: row[name] for name in names}
 
 
 def parse_record(message: Message, columns: Container[str] = ()) -> Change:
@@ -110,6 +118,9 @@ def parse_record(message: Message, columns: Container[str] = ()) -> Change:
         change.table = ".".join(str(source.get(part) or "") for part in ("db", "schema", "table"))
     if change.json_row is not None:
         change.row = _decode_row(change.json_row, fields)
+        # A table that an earlier release has created can have the hash itself as its primary key.
+        if change.hints.hashed_key and ("sha256" not in columns or "sha256" in change.row):
+            change.unhash_key(change.hints.hashed_key)
         if not change.is_from_link:
             change.row |= {
                 name: Unchanged() for name, value in change.json_row.items() if is_placeholder(value)

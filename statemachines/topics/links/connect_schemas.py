@@ -73,7 +73,8 @@ class TableSchemas:
             schemas, described = _describe_row(row, self._types)
             payload[side] = envelope[side] and described
             fields.append(_field(side, "struct", name=f"{self._name}.Value", fields=schemas))
-        fields.append(_field("source", "struct", name="raftlog.Source", fields=_SOURCE_FIELDS))
+        hashed = [_field("hashedKey", "array", items=_STRING)] if envelope["source"].hashed_key else []
+        fields.append(_field("source", "struct", name="raftlog.Source", fields=_SOURCE_FIELDS + hashed))
         fields += _field("op", "string"), _field("ts_ms", "int64")
         return _wrap({"type": "struct", "name": f"{self._name}.Envelope", "fields": fields}, payload)
 

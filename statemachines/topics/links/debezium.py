@@ -59,6 +59,8 @@ class Origin(msgspec.Struct, omit_defaults=True, gc=False):
     """In a deletion that precedes a snapshot with another primary key: the fields of that key."""
     is_keyless: bool = msgspec.field(name="keyless", default=False)
     """Whether the table has no primary key, and the key's `rowid` is not the row's column of that name."""
+    hashed_key: list[str] = msgspec.field(name="hashedKey", default_factory=list)
+    """If the key of the new row was replaced by its hash: the columns of the primary key."""
 
 
 class Envelope(msgspec.Struct, gc=False):
@@ -110,10 +112,13 @@ def encode_change(
     now: int,
     max_bytes: int,
     schemas: TableSchemas | None = None,
+    *,
+    is_whole: bool = False,
 ) -> list[Message]:
     """Build the record for a row change, followed by a tombstone if the change is a deletion.
 
     The largest values are omitted until the records fit in `max_bytes` bytes, and are listed in `origin.unavailable`.
+    `is_whole` says that the rows lack no value yet, so that a text equal to the placeholder is real data.
     """
     op = "r" if origin.row else "c" if before is None else "d" if after is None else "u"
     envelope = Envelope(before, after, origin, op, now)
@@ -125,7 +130,7 @@ def encode_change(
         max_bytes -= (
             len(wrapped) - len(message.value or b"") + _SCHEMA_GROWTH * wrapped.count(b'"type":"bytes"')
         )
-    if message.size > max_bytes or UNAVAILABLE.encode() in (message.value or b""):
+    if message.size > max_bytes or (not is_whole and UNAVAILABLE.encode() in (message.value or b"")):
         message = _shorten(message, envelope, max_bytes)
         wrapped = None if schemas is None else schemas.value(msgspec.structs.asdict(envelope))
     if wrapped is not None:

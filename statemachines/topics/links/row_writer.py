@@ -212,6 +212,8 @@ class RowWriter:
                 decoded = _decode_for(column, value, change) if change.table else value
                 if change.is_from_link and isinstance(decoded, LongNumber):
                     decoded = float(decoded)  # the source has exactly this float
+                if decoded == UNAVAILABLE and (change.hints.unavailable or not change.is_from_link):
+                    raise RecordRejected(f"the value of {column.name} was too long for the record")
                 values[column.name] = _convert(decoded, column, affinity)
         return values
 
@@ -382,8 +384,6 @@ def _convert(value: Any, column: Column, affinity: str) -> Value:
         case None:
             return None
         case str():
-            if value == UNAVAILABLE:
-                raise RecordRejected(f"the value of {column.name} was too long for the record")
             fits = affinity in ("", "text")
         case int():
             if value not in _INTEGERS:

@@ -12,11 +12,12 @@ import asyncio
 import heapq
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, NoReturn, TypeAlias
 
 import msgspec
 
 from statemachines.sql import Sql, SqlError, Statement, quoted
+from statemachines.sql.links.replaced_tables import REPLACED_TABLES_LEVEL
 from statemachines.sql.links.sinks import EXACT_COPIES_LEVEL, MAX_WRITES, Delivery, Refusal, Rule
 from statemachines.sql.links.tables import LinkMoved
 from statemachines.topics.link_state import FillLink, LinkStatus
@@ -38,6 +39,8 @@ _ERROR_HEADER_PREFIX = b"__connect.errors."
 _YIELD_EVERY = 200
 """The number of records after which the worker yields to the event loop."""
 _MAX_REASON_LENGTH = 1000
+_REBUILD_SECONDS = 2.0
+"""How long a migration without a transaction gets to copy the rows into a table that it has recreated."""
 _NO_SCHEMAS = (
     "Debezium's records have no schemas, so decimals, dates, times and bytes can stay encoded in columns of other "
     "types: set schemas.enable=true in Kafka Connect"
@@ -115,6 +118,7 @@ class TableSink(Worker[FillLink, Cursor]):
         self._check = compile_row_check(self.link.schema) if self.link.schema else None
         await self._load_table()
         await self._resume()
+        await self._handle_replacement()
         while True:
             await self._report_refusals()
             bounds = await self.bounds(self.link.topic)
@@ -184,15 +188,47 @@ class TableSink(Worker[FillLink, Cursor]):
             return
         if await self.other_end.call(Sql.sink_columns, self.link.table) is not None:
             raise LinkMoved(f"the table {self.link.table} was just created")  # as by a deposed worker
+        await self._refill("missing")
+
+    async def _handle_replacement(self) -> None:
+        """Refill the table or warn, if it has replaced a table with more rows. Until then, deliveries fail."""
+        if not await self._lost_rows():
+            return
+        key = self._offsets.key
+        if key and await self._newest_key() not in ([], key):  # a whole snapshot follows
+            await self._send(self._offsets, accepts_loss=True)
+            return
+        await asyncio.sleep(_REBUILD_SECONDS)
+        await self._load_table()
+        if not (lost := await self._lost_rows()):
+            return
+        # Otherwise a replay could double rows: those that the table has kept, or those that the user has archived.
+        if (key or self.link.create) and await self._is_empty():
+            await self._refill("replaced by an empty table")
+        warning = (
+            f"{self.link.table} was replaced by a table that lacks {lost:,} of its rows: to get them back, "
+            "empty the table and create the connector again"
+        )
+        await self._send(msgspec.structs.replace(self._offsets, warning=warning), accepts_loss=True)
+
+    async def _lost_rows(self) -> int:
+        if self.other_end.node.feature_level(0) < REPLACED_TABLES_LEVEL:
+            return 0
+        return await self.other_end.call(Sql.sink_lost_rows, self.state.id, self.link.table)
+
+    async def _refill(self, cause: str) -> NoReturn:
+        """Rewind to the start of the topic, and raise `LinkMoved` so that the runner starts a new worker."""
         # Records that are refused again must not be reported again.
         await self._report_refusals()
         ends = [read.end for read in await self.bounds(self.link.topic)]
         await self.advance(self.cursor_with(unsure=ends))
         warning = (
-            f"{self.link.table} was missing, so the connector went back to the first record that the topic "
+            f"{self.link.table} was {cause}, so the connector went back to the first record that the topic "
             "has"
         )
-        await self._send(msgspec.structs.replace(self._offsets, next={}, key=[], warning=warning))
+        await self._send(
+            msgspec.structs.replace(self._offsets, next={}, key=[], warning=warning), accepts_loss=True
+        )
         raise LinkMoved(warning)
 
     async def _read_from(self, partition: int, offset: int) -> tuple[list[StoredRecord], int]:
@@ -293,6 +329,8 @@ class TableSink(Worker[FillLink, Cursor]):
             if record.damage:
                 raise RecordRejected(record.damage)
             self._note_source(change := parse_record(record.message, self._writer.columns))
+            if self._table is None and change.is_from_link and change.row and not change.key_names:
+                change.unhash_key(await self._newest_key())  # releases up to 0.4.0 write no `hashedKey`
             if change.op == "t":
                 await self._check_truncation()
             if (statement := self._row_statement(change)) is None:

@@ -156,9 +156,18 @@ class TableSource(Worker[TableLink, Cursor]):
             self._schemas = TableSchemas(f"{link.machine}.{link.table}", declared)
 
     def _change(
-        self, key: bytes, before: Row | None, after: Row | None, origin: Origin, max_bytes: int
+        self,
+        key: bytes,
+        before: Row | None,
+        after: Row | None,
+        origin: Origin,
+        max_bytes: int,
+        *,
+        is_whole: bool = False,
     ) -> list[Message]:
-        return encode_change(key, before, after, origin, self._now, max_bytes, self._schemas)
+        return encode_change(
+            key, before, after, origin, self._now, max_bytes, self._schemas, is_whole=is_whole
+        )
 
     async def _deliver(self, page: SourcePage, changes: ChangesPage) -> None:
         """Append a page's rows up to the first `BEGIN` or `END` marker, or handle a leading marker."""
@@ -175,7 +184,9 @@ class TableSource(Worker[TableLink, Cursor]):
             position = cast(int, row[0])
             while commit.position < position:
                 commit = next(commits)
-            messages, is_whole = self._messages(row, layouts[cast(int, row[1])], commit, page.unique)
+            messages, is_whole = self._messages(
+                row, layouts[cast(int, row[1])], commit, page.unique, is_whole=not changes.is_long
+            )
             if not buffer.has_room(messages):
                 await buffer.send(self._cursor_at(last_position, count, shortened))
                 count = shortened = 0
@@ -235,7 +246,13 @@ class TableSource(Worker[TableLink, Cursor]):
         await self.advance(self.cursor_with(deletions="done" if is_complete else "last"))
 
     def _messages(
-        self, row: list[Value], layout: Layout, commit: Commit, unique: list[dict[str, str]]
+        self,
+        row: list[Value],
+        layout: Layout,
+        commit: Commit,
+        unique: list[dict[str, str]],
+        *,
+        is_whole: bool,
     ) -> tuple[list[Message], bool]:
         """Return the records for one captured row, and whether they contain all of its values."""
         position, kind, middle = cast(int, row[0]), row[2], 3 + layout.width
@@ -244,20 +261,28 @@ class TableSource(Worker[TableLink, Cursor]):
         origin = self._origin(position, commit)
         if after is not None:
             origin.unique, origin.is_keyless = unique, layout.hides_row_id
+            if b'"sha256"' in key and not key_names(key):
+                origin.hashed_key = layout.key_names
             self._has_null_key |= layout.has_null_key(row[middle:])
         if kind == READ:
             origin.row = position - self.cursor.began
             origin.snapshot, origin.position = "true", origin.position - origin.row
             origin.tx_id = origin.position
         if before is None or key == old_key:
-            return self._change(key, before, after, origin, self.max_record_bytes), not origin.unavailable
+            messages = self._change(key, before, after, origin, self.max_record_bytes, is_whole=is_whole)
+            return messages, not origin.unavailable
         # The primary key has changed. Like Debezium, emit a deletion and an insertion.
         deletion_origin = self._origin(position, commit)
         created = self._change(
-            key, None, after, origin, self.max_record_bytes - min(self.max_record_bytes // 2, 50_000)
+            key,
+            None,
+            after,
+            origin,
+            self.max_record_bytes - min(self.max_record_bytes // 2, 50_000),
+            is_whole=is_whole,
         )
         deleted = self._change(
-            old_key, before, None, deletion_origin, self.max_record_bytes - created[0].size
+            old_key, before, None, deletion_origin, self.max_record_bytes - created[0].size, is_whole=is_whole
         )
         return deleted + created, not (origin.unavailable or deletion_origin.unavailable)
 

@@ -7,9 +7,11 @@ import pytest
 
 from raftlog.core.versions import LEVEL
 from statemachines.sql import Sql
+from statemachines.sql.link_commands import UNAVAILABLE
 from statemachines.sql.links import sources
 from statemachines.sql.transaction_steps import Step, Transaction
 from statemachines.topics import Topics
+from statemachines.topics.links import table_source
 from statemachines.topics.links.messages import encode_batch
 from statemachines.topics.links.table_sink import TableSink
 from tests.statemachines.topics.links.in_process_cluster import FakeLinkCluster, replayed
@@ -398,3 +400,102 @@ async def test_copies_get_the_indirect_writes_of_a_migration(kind):
     db.migrate(lambda _: db.run_script(write), db.context, level=LEVEL)
     assert world.rows(ALL) != before
     await assert_equal(world)
+
+
+CREATE = f"create table t {KEYS['id']}"
+CREATE_NEW = f"create table new {KEYS['id']}"
+SWAP = "drop table t; alter table new rename to t"
+
+
+async def change_copy(world, script, later="select 1"):
+    """Run a script on the copy of a running link, add a row to the source, and run another script a second later."""
+    async with world.running():
+        await asyncio.sleep(3)
+        world.sql(script, db="copy")
+        world.sql("insert into t values (5, 'e')")
+        await asyncio.sleep(1)
+        world.sql(later, db="copy")
+        await asyncio.sleep(4)
+
+
+@pytest.mark.parametrize(
+    "copy, script",
+    [
+        (None, f"drop table t; {CREATE}"),
+        (KEYS["id"], f'drop table if exists main."T"; {CREATE}'),
+        (None, f"{CREATE_NEW}; {SWAP}"),
+        (None, f"{CREATE_NEW}; alter table t rename to old; alter table new rename to t"),
+    ],
+)
+async def test_a_copy_that_is_replaced_by_an_empty_table_is_filled_again(copy, script):
+    world = source(KEYS["id"], copy)
+    await change_copy(world, script)
+    await assert_equal(world)
+    assert "replaced by an empty table" in world.status("in").warning
+
+
+@pytest.mark.parametrize(
+    "scripts",
+    [
+        [f"{CREATE_NEW}; insert into new select * from t; {SWAP}"],
+        [f"alter table t rename to old; {CREATE}", "insert into t select * from old; drop table old"],
+    ],
+)
+async def test_a_rebuilt_copy_gets_no_record_twice(scripts):
+    world = source(KEYS["id"])
+    await change_copy(world, *scripts)
+    await assert_equal(world)
+    world.sql("delete from t", db="copy")
+    await world.settle()
+    assert (world.status("in").delivered, world.status("in").warning) == (5, "")
+
+
+async def test_a_copy_that_is_rebuilt_with_fewer_rows_warns():
+    world = source(KEYS["id"])
+    await change_copy(world, f"{CREATE_NEW}; insert into new select * from t where id = 1; {SWAP}")
+    assert world.rows(ALL, "copy") == [[1, "a"], [5, "e"]]
+    assert "lacks 3 of its rows" in world.status("in").warning
+
+
+async def test_a_rotated_table_of_plain_records_gets_no_record_twice():
+    world = FakeLinkCluster()
+    world.sql(CREATE, db="copy")
+    world.fill()
+    for id in (1, 2):
+        world.sql(f"alter table t rename to old{id}; {CREATE}", db="copy")
+        world.produce((None, {"id": id}))
+        await world.settle()
+    assert world.rows(ALL, "copy") == [[2, None]]
+    assert "lacks 1 of its rows" in world.status("in").warning
+
+
+@pytest.mark.parametrize("schemas", [False, True])
+async def test_the_first_key_of_a_created_copy_is_hashed(schemas):
+    world = FakeLinkCluster()
+    world.sql(f"create table t {KEYS['other']}; insert into t values (1, hex(zeroblob(6000)))")
+    world.follow(schemas=schemas)
+    world.fill(create=True)
+    await assert_equal(world)
+    for write in ("insert into t values (2, 'b'); update t set id = id + 1", "delete from t where id = 2"):
+        world.sql(write)
+        await assert_equal(world)
+
+
+async def test_a_copy_that_release_0_4_keyed_by_the_hash_works_and_can_be_dropped(monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(table_source, "key_names", lambda key: ["name"])  # writes no `hashedKey`
+        world = await copied(f"create table t {KEYS['other']}; insert into t values (1, hex(zeroblob(6000)))")
+    world.sql("update t set id = 7")
+    await assert_equal(world)
+    assert world.rows("select count(sha256) from t", "copy") == [[1]]
+    world.sql("insert into t values (2, 'b')")
+    await world.settle(failing=["in"])
+    world.sql("drop table t", db="copy")
+    await assert_equal(world)
+
+
+async def test_a_text_that_equals_the_placeholder_is_copied():
+    world = source(KEYS["other"])
+    for write in (f"update t set name = '{UNAVAILABLE}' where id = 1", "delete from t where id = 1"):
+        world.sql(write)
+        await assert_equal(world)
