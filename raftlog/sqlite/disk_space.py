@@ -5,7 +5,6 @@ how many changed pages are still in its cache. So a dry run on a nearly full dis
 its pages to the WAL. No command may depend on anything in this module, because disks differ between nodes.
 """
 
-import math
 import os
 import shutil
 import sys
@@ -23,7 +22,6 @@ _NEARLY_FULL_BYTES = 4 * CACHE_BYTES
 _SMALL_CACHE_BYTES = 1 << 20
 _USUAL_WAL_BYTES = 5 << 20
 """A little more than the size at which SQLite checkpoints the WAL and reuses it."""
-_MEASUREMENT_SECONDS = 0.01
 _RESERVATION_SECONDS = 5.0
 """How long space stays reserved for a command that was tried, and may never be applied."""
 
@@ -33,7 +31,6 @@ class DiskSpace:
 
     def __init__(self, connection: RuledConnection) -> None:
         self._connection: Final = connection
-        self._measured_at = -math.inf
         self._is_scarce = False
         self._cache_bytes = CACHE_BYTES
         self._bytes_at_start: int | None = None
@@ -46,11 +43,9 @@ class DiskSpace:
         """Whether one command within the ordinary limits could fill the disk. Thread-safe."""
         if self._connection.file is None:
             return False
-        if (now := time.monotonic()) >= self._measured_at + _MEASUREMENT_SECONDS:
-            # A changed page is also in the statement journal, and a new page also in the WAL.
-            size = self._file_bytes() + self._file_bytes("-wal")
-            self._is_scarce = self._free_bytes() < 2 * (size + min(self._connection.max_growth, MAX_GROWTH))
-            self._measured_at = now
+        # A changed page is also in the statement journal, and a new page also in the WAL.
+        size = self._file_bytes() + self._file_bytes("-wal")
+        self._is_scarce = self._free_bytes() < 2 * (size + min(self._connection.max_growth, MAX_GROWTH))
         return self._is_scarce
 
     def begin_dry_run(self) -> None:

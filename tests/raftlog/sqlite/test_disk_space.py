@@ -44,7 +44,6 @@ NO_SPACE = "disk has too little space"
 @pytest.fixture
 def leave(tmp_path, monkeypatch):
     """Return a function that resizes an imaginary disk under `tmp_path`, so that some MiB are free."""
-    monkeypatch.setattr(disk_space, "_MEASUREMENT_SECONDS", 0)
     monkeypatch.setattr(disk_space, "_RESERVATION_SECONDS", 1e6)
 
     def used():
