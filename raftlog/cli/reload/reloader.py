@@ -147,6 +147,10 @@ class Reloader:
             statuses = list(filter(None, await self._cluster.statuses()))
             failed = (text for status in statuses for text in status.impairments if MIGRATION_MANUAL in text)
             pending = [text for view in group_views(statuses) for text in waiting_versions(view)]
+            # A version is in force once its entry is appended, but migrates only when that entry is applied.
+            replicas = [group for status in statuses for group in status.groups]
+            if not replicas or any(group.applied < group.membership_index for group in replicas):
+                pending.append("a node has yet to apply the new version of the class")
             if (problems := list(dict.fromkeys(failed))) or not pending or self._project.saved.is_set():
                 return problems
             waiting.report(pending[0])
