@@ -366,7 +366,10 @@ class _Checker:
         """The state machine classes for the reader, which uses the last (newest) class of each name."""
         machines = (group.machines for group in self._world.groups.values())
         used = sorted(((index, each) for each in machines for index in each.used), key=itemgetter(0))
-        return [each.class_at(index) for index, each in used]
+        groups = self._world.groups.values()
+        named = [group.machines.class_for(code) for group in groups for code in group.named_codes()]
+        # A class that only a standby has loaded comes first: the reader rejects its results for unnamed entries.
+        return sorted((each.class_at(index) for index, each in used), key=named.__contains__)
 
     def _is_comparable(self, group: SimGroup) -> bool:
         return not (group.machines.edited or self._world.diverged)
