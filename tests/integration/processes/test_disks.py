@@ -151,7 +151,11 @@ async def test_a_flipped_bit_in_the_log_is_found_and_healed(tmp_path: Path) -> N
         leader, _ = await nodes.wait_for_leader()
         follower = next(name for name in NAMES if name != leader)
         await flip_bit_under_load(nodes, store, follower, "0000000000000001.seg", 0.5)
-        assert "has again all it ever acknowledged" in nodes.hosts[follower].log.read_text()
+
+        async def has_healed() -> bool:
+            return "has again all it ever acknowledged" in nodes.hosts[follower].log.read_text()
+
+        await nodes.until("the follower reports that it has healed", has_healed)
 
 
 async def test_a_flipped_bit_in_a_snapshot_is_found_and_healed(tmp_path: Path) -> None:
