@@ -449,11 +449,17 @@ class _DryRun:
         self._run_until(deadline, (partial(_apply, applier, body) for body in commands))
 
     def _run_until(self, deadline: float, calls: Iterable[Callable[[], None]]) -> None:
-        with suppress(CommandTimeout, StepLimitReached, ApplyStopped):
+        try:
             for run in calls:
                 StepCounter().run(run, _MAX_STEPS)
                 if self._clock() > deadline:
                     break
+        except (CommandTimeout, StepLimitReached, ApplyStopped) as error:
+            if isinstance(error, ApplyStopped) and not isinstance(error.cause, StepLimitReached):
+                raise
+            self._warnings["limit"] = (
+                "a call did not end on a copy of the state, so some calls were not checked"
+            )
 
 
 def _apply(applier: Applier, body: bytes) -> None:

@@ -199,3 +199,18 @@ def test_a_copied_total_that_no_query_reads_causes_a_warning():
     assert "Club.total is marked Copied" in dry_run(Club, commands).warnings[-1]
     with pytest.warns(DivisionWarning, match=r"Club\.total is marked Copied"):
         check_machine(Club, commands, hash_seeds=())
+
+
+def test_a_repeated_command_that_cannot_finish_is_reported(monkeypatch):
+    class Greedy(Club):
+        @command(shard_by="user")
+        def grow(self, user: str) -> None:
+            while user == "endless":
+                self.members.add(user)
+            raise MemoryError
+
+    monkeypatch.setattr("raftlog.checks.division._MAX_STEPS", 1000)
+    assert "MemoryError" in dry_run(Greedy, [], [encode_call(Greedy.grow, "ada")]).problem
+    report = dry_run(Greedy, [], [encode_call(Greedy.grow, "endless")])
+    assert not report.problem
+    assert any("were not checked" in warning for warning in report.warnings)
