@@ -6,6 +6,7 @@ The public API, by task:
   client`).
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
+- Keep a state larger than memory: `Table`, `TableLimitExceeded` (`raftlog docs tables`).
 - Give a state machine its own files, times or versions: `KeepsFiles`, `SharesFiles`, `ComparedInParts`,
   `KeepsTimes`, `FollowsVersion`, `ReadsLogClock`, `LogClock`, `BindsToSessions`, `LeaderView`, `QueuedCommands`,
   `QueryCaller`. Limit its size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`. Keep ids when a
@@ -67,7 +68,8 @@ if TYPE_CHECKING:
         TooManySubscribers,
         disconnected,
     )
-    from raftlog.machine.applying.faults import LocalFailure
+    from raftlog.machine.atomic.limits import TableLimitExceeded
+    from raftlog.machine.atomic.table import Table
     from raftlog.machine.call_errors import (
         AnswerGone,
         BadCommand,
@@ -90,6 +92,7 @@ if TYPE_CHECKING:
     from raftlog.machine.event import NOW, EmittedTooMuch, Event, Now, Position, parse_start
     from raftlog.machine.handler import Delivery, handler
     from raftlog.machine.leader_view import LeaderView, QueryCaller, QueuedCommands
+    from raftlog.machine.local_failure import LocalFailure
     from raftlog.machine.method import Method, command, query
     from raftlog.machine.protocols import (
         AttachedMatch,
@@ -149,7 +152,9 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
             BlockingCalls BlockingClient Client ClientLimits Compacted HistoryChanged Level Ok Outcome
             Subscription SubscriptionRefused TooManySubscribers disconnected
         """,
-        "raftlog.machine.applying.faults": "LocalFailure",
+        "raftlog.machine.atomic.limits": "TableLimitExceeded",
+        "raftlog.machine.atomic.table": "Table",
+        "raftlog.machine.local_failure": "LocalFailure",
         "raftlog.machine.call_errors": """
             AnswerGone BadCommand CallError CallFailed CallForbidden CallUnknown IdempotencyKeyReused
             InvalidArgument LeadershipLost MachineFault OutOfOrder SessionExpired SessionLost Skipped
@@ -307,6 +312,8 @@ __all__ = [
     "StateMachine",
     "Subscription",
     "SubscriptionRefused",
+    "Table",
+    "TableLimitExceeded",
     "TlsFiles",
     "TooManySubscribers",
     "TooMuchTemporaryData",

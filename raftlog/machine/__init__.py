@@ -4,9 +4,10 @@ Writing a state machine:
 
 - `state_machine`: the byte-level interface `StateMachine`, and the `Context` of a command.
 - `typed_machine`, `method`, `inheritance`: `Machine`, whose typed methods are commands and queries.
+- `atomic`: `Table`, and commands that roll back.
 - `errors`, `event`, `timer_requests`: declared errors, events and timers.
 - `handler`: functions that receive events on the leader.
-- `protocols`: optional interfaces, such as for state that lives in files.
+- `protocols`, `local_failure`: optional interfaces, such as for state that lives in files.
 
 Encoding calls:
 

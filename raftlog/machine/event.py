@@ -360,6 +360,16 @@ class EventBuffer:
             self.size -= len(row.body) + len(row.key) + _ROW_OVERHEAD
         self._ordinal = -1
 
+    def savepoint(self) -> Callable[[], None]:
+        """Return a function that removes the events which are added from now on."""
+        count, sizes = len(self.rows), (self.size, self._ordinal, self._command_size)
+
+        def roll_back() -> None:
+            del self.rows[count:], self._kept[count:]
+            self.size, self._ordinal, self._command_size = sizes
+
+        return roll_back
+
     def clear(self) -> None:
         """Empty the buffer for the next entry."""
         self.rows = []

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from inspect import get_annotations
 from typing import Any
 
-_HOOKS = ("session_ended", "shift_times", "begin_history")
+HOOKS = ("session_ended", "shift_times", "begin_history")
 
 
 def saving_classes(cls: type, root: type, methods: Sequence[str]) -> list[type]:
@@ -31,11 +31,18 @@ def join_bases(cls: type, root: type) -> None:
     first, *others = [base for base in cls.__bases__ if root in base.__mro__]
     if others:
         cls.__new__ = _combine_initial_state(first, others)  # type: ignore[method-assign, assignment]
-    for name in _HOOKS:
+    for name in HOOKS:
         owners = most_derived([base for base in _classes_below(cls, root) if name in vars(base)])
         # A hook that mentions its own name calls the other bases itself, so it must not be chained again.
-        if len(owners) > 1 and not any(name in vars(owner)[name].__code__.co_names for owner in owners):
+        if len(owners) > 1 and not any(
+            name in as_written(vars(owner)[name]).__code__.co_names for owner in owners
+        ):
             setattr(cls, name, _call_all([vars(owner)[name] for owner in owners]))
+
+
+def as_written(method: Any) -> Any:
+    """Return a method without the transaction that an atomic class wraps around it."""
+    return getattr(method, "_as_written", method)
 
 
 def _combine_initial_state(first: Any, others: Sequence[Any]) -> Callable[..., object]:

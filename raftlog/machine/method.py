@@ -87,6 +87,8 @@ class Method(Generic[Direct, Wire, R_co]):
                 "a command or query is a method, and cannot be a property: remove one of the decorators"
             )
         self.function: Callable[..., R_co] = with_limited_cache(function)
+        self.direct: Callable[..., R_co] | None = None
+        """What a direct call runs in place of `function`, if the method belongs to an atomic class."""
         self.name: str = function.__name__
         """The wire id."""
         self.aliases = aliases
@@ -112,7 +114,7 @@ class Method(Generic[Direct, Wire, R_co]):
     def __get__(
         self, instance: object | None, owner: type
     ) -> "Method[Direct, Wire, R_co] | Callable[Direct, R_co]":
-        return self if instance is None else MethodType(self.function, instance)
+        return self if instance is None else MethodType(self.direct or self.function, instance)
 
     def __call__(self, machine: object = None, /, *args: Direct.args, **kwargs: Direct.kwargs) -> R_co:
         """Run the method on a state machine, as `Base.add(self, 3)` does in a subclass.
@@ -121,7 +123,7 @@ class Method(Generic[Direct, Wire, R_co]):
             TypeError: the first argument is not a state machine, as in the mistake `client.call(Counter.add(3))`.
         """
         if isinstance(machine, StateMachine):
-            return self.function(machine, *args, **kwargs)
+            return (self.direct or self.function)(machine, *args, **kwargs)
         name, has_arguments = self.__qualname__, machine is not None or args or kwargs
         raise TypeError(
             f"{name} is called without a state machine instance: write "
@@ -141,6 +143,12 @@ class Method(Generic[Direct, Wire, R_co]):
         if self._owner is None:
             raise MachineRefused(f"{self.function.__qualname__} does not belong to a subclass of Machine")
         return Call(self._owner, self)
+
+    def add_error(self, error: type[MachineError]) -> None:
+        """Declare an error that raftlog itself raises in this method."""
+        if error not in self.errors:
+            self.errors = self.call.errors = (*self.errors, error)
+            self.call.decode_error = error_decoder(self.errors, self.call.where)
 
     def without_conversion(self) -> "Method[Direct, Wire, R_co]":
         """Return the method to call with arguments that are already converted. The node still checks them."""

@@ -360,6 +360,18 @@ class Context:
     def _change_type(self, keep_on_error: bool) -> type[TimerChange]:
         return KeptTimerChange if keep_on_error and self.level >= KEEPS_EFFECTS else TimerChange
 
+    def _savepoint(self) -> Callable[[], None]:
+        """Return a function that discards the events and timer changes from now on."""
+        events, timers = len(self.emitted), len(self.timer_changes)
+        remove_events = None if self._outlet is None else self._outlet.savepoint()
+
+        def roll_back() -> None:
+            del self.emitted[events:], self.timer_changes[timers:]
+            if remove_events is not None:
+                remove_events()
+
+        return roll_back
+
     def begin_again(self) -> None:
         """Discard the current command's events and timer changes and reset its random generator, after a rollback."""
         while self.timer_changes and self.timer_changes[-1].ordinal == self.ordinal:

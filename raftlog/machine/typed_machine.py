@@ -21,14 +21,14 @@ from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, Method, calls_decoder
 from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.saving.attributes import ClassState
+from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import without_marks
 from raftlog.machine.saving.strategy import choose_state
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.ordered_sets import order_attributes
-from raftlog.machine.values.type_tree import UnknownZone
+from raftlog.machine.values.type_tree import UnknownZone, is_table
 from raftlog.machine.values.validation import InvalidValue
 
 NO_MATCHING_METHOD = refusal(Kind.BAD_COMMAND, "no such method, or arguments that do not fit it")
@@ -105,6 +105,10 @@ class Machine(StateMachine):
     importable, a separate process takes the snapshots and no call waits. Otherwise commands pause for 20 to 120 ms
     per million small values. To serialize the state yourself, override `capture`, `write` and `restore` together.
 
+    A command that raises keeps the changes that it has made so far. In `class Shop(Machine, atomic=True)`, it changes
+    nothing instead, and each call decodes the attributes that it uses. A class with a `Table` is always atomic, and
+    may be larger than memory (`raftlog docs tables`).
+
     Defining a class whose types would not behave the same on all replicas raises `MachineRefused`.
 
     Rules for the state:
@@ -163,6 +167,7 @@ class Machine(StateMachine):
     """The serializer of the annotated attributes, from the nearest class that does not serialize its state itself."""
     _saving_bases: ClassVar[tuple[type, ...]] = ()
     """The base classes whose own `capture`, `write` and `restore` this class inherits."""
+    _is_atomic: ClassVar[bool] = False
     _composed: ClassVar[bool]
     """Set on a class whose snapshot methods were generated from those of its base classes."""
 
@@ -171,6 +176,7 @@ class Machine(StateMachine):
         *,
         emits: Sequence[type[AnyEvent]] | None = None,
         predecessor: type[StateMachine] | None = None,
+        atomic: bool = False,
     ) -> None:
         super().__init_subclass__(emits=emits, predecessor=predecessor)
         cls.name = cls.__dict__.get("name", cls.__name__)
@@ -189,7 +195,13 @@ class Machine(StateMachine):
         def has_native_calls() -> bool:
             return all(each.call.is_native and each.call.has_native_result for each in methods.values())
 
-        cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
+        if atomic or cls._is_atomic or _has_tables(cls):
+            from raftlog.machine.atomic.wiring import make_atomic
+
+            cls._is_atomic = True
+            cls._state = cls._attributes = make_atomic(cls, Machine, _state_hints(cls), methods.values())
+        else:
+            cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
         if is_deferred:
             for name in ("_commands", "_queries", "checked_from"):
                 setattr(cls, name, _Deferred(name))
@@ -345,7 +357,10 @@ class Machine(StateMachine):
             self._state.copy_from(self, old._state, old)
             if not hasattr(self, "migrate"):
                 return
-        super()._succeed(old)
+        if self._state is None or not hasattr(self, "migrate"):
+            super()._succeed(old)
+        else:
+            self._state.change(self, super()._succeed, old, old=old)
 
     def write(self, view: Any) -> Iterator[bytes]:
         return self._attributes.pieces(view)
@@ -397,7 +412,8 @@ def _checked_from(cls: type[Machine]) -> int:
     Malformed arguments are harmless, as every replica rejects them. Only unknown fields, which decoding skips, can
     nest deep enough to overflow the stack.
     """
-    if cls.check is not Machine.check or cls.apply is not Machine.apply or cls._commands.needs_check:
+    apply = inheritance.as_written(cls.apply)
+    if cls.check is not Machine.check or apply is not Machine.apply or cls._commands.needs_check:
         return 0
     return _MIN_DEEP_BYTES if cls._commands.skips_unknown else sys.maxsize
 
@@ -518,10 +534,11 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
 
 def state_annotations(cls: type[Machine]) -> dict[str, Any]:
     """Return the annotation of each state attribute, with its marks. Raises MachineRefused for a bad annotation."""
+    names = {
+        name: member for name, member in vars(cls).items() if not issubclass(type(member), StoredAttribute)
+    }
     try:
-        hints = with_deferred_imports(
-            cls, lambda: get_type_hints(cls, localns=dict(vars(cls)), include_extras=True)
-        )
+        hints = with_deferred_imports(cls, lambda: get_type_hints(cls, localns=names, include_extras=True))
     except (NameError, TypeError) as error:
         raise MachineRefused(f"{cls.__name__} has an annotation that cannot be resolved: {error}") from None
     return {
@@ -529,6 +546,16 @@ def state_annotations(cls: type[Machine]) -> dict[str, Any]:
         for name, hint in hints.items()
         if not _is_constant(cls, name, hint)
     }
+
+
+def _has_tables(cls: type[Machine]) -> bool:
+    # A class that saves itself may have annotations that must not be evaluated.
+    if cls.write is not Machine.write and "raftlog.machine.atomic.table" not in sys.modules:
+        return False
+    try:
+        return any(is_table(without_marks(hint)) for hint in state_annotations(cls).values())
+    except Exception:  # noqa: BLE001 - `choose_state` reports the annotation, if it matters
+        return False
 
 
 def _state_hints(cls: type[Machine]) -> dict[str, Any]:

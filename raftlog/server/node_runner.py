@@ -5,7 +5,7 @@ from functools import partial
 from itertools import compress
 
 from raftlog.core.ids import GroupId
-from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.node.conditions import impairments

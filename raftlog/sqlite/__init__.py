@@ -5,7 +5,6 @@
   `trials` (dry runs), `statements` (single statements), `foreign_keys`, `schema` and `connection`, whose `activity`
   says what is running.
 - `row_ids`: rejects the largest rowid. `slow_statements`: statistics for operators.
-- `database_file`: the scratch file, read views and snapshot streams.
 - `authorizer`: rejects nondeterministic statements and limits their steps.
 - `command_limits`: the limits on steps and growth. `deferred_keys`: predicts whether a dry run could commit.
 - `deterministic_functions`, `orm_functions`, `program_functions`, `datetime_functions`, `regexp`: SQL functions that

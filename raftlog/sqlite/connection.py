@@ -12,7 +12,9 @@ from raftlog.core.versions import (
     SQL_TRANSACTION_OPTIONS,
     TOKENIZES_SQL,
 )
-from raftlog.machine.applying.faults import CallInterrupted, LocalFailure
+from raftlog.machine.applying.faults import CallInterrupted
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.database_file import DISK_FAILURES
 from raftlog.sqlite.activity import Activity
 from raftlog.sqlite.authorizer import (
     SAME_ON_ALL_BUILDS_LEVEL,
@@ -21,7 +23,6 @@ from raftlog.sqlite.authorizer import (
 )
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.command_limits import CommandLimits
-from raftlog.sqlite.database_file import DISK_FAILURES
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
 from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps, TooMuchGrowth
 from raftlog.sqlite.legacy_classifier import LegacyStatement

@@ -18,13 +18,7 @@ from typing import Final, TypeVar
 import msgspec
 
 from raftlog.core.ids import Micros
-from raftlog.machine.state_machine import Context
-from raftlog.sqlite.activity import Trial
-from raftlog.sqlite.authorizer import HEADER_PRAGMAS
-from raftlog.sqlite.classifier import SqlStatement
-from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_FACTOR, MAX_GROWTH
-from raftlog.sqlite.connection import RuledConnection
-from raftlog.sqlite.database_file import (
+from raftlog.machine.saving.database_file import (
     DatabaseView,
     Descriptor,
     PinnedDatabase,
@@ -33,6 +27,12 @@ from raftlog.sqlite.database_file import (
     remove_database,
     scratch_file,
 )
+from raftlog.machine.state_machine import Context
+from raftlog.sqlite.activity import Trial
+from raftlog.sqlite.authorizer import HEADER_PRAGMAS
+from raftlog.sqlite.classifier import SqlStatement
+from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_FACTOR, MAX_GROWTH
+from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.disk_space import DiskSpace
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES, QueryWatch

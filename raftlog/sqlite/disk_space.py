@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_GROWTH
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.errors import TooMuchTemporaryData

@@ -18,20 +18,20 @@ from typing import Any, ClassVar
 import xxhash
 
 from raftlog.core.versions import LEVEL, PROGRAM_FUNCTIONS
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import CommandMethod
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.saving.database_file import DatabaseView, is_disk_full
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import AnswerBeside, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, _declared_error, _state_hints, machine_methods
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL
 from raftlog.sqlite.command_limits import MAX_GROWTH
 from raftlog.sqlite.database import Database
-from raftlog.sqlite.database_file import DatabaseView, is_disk_full
 from raftlog.sqlite.errors import NeedsThread, TooMuchTemporaryData
 from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES, NO_SPACE_FOR_WRITE
 from raftlog.sqlite.slow_statements import SlowStatement

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
+from raftlog.machine.saving.database_file import DISK_FAILURES
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL, StatementRules
-from raftlog.sqlite.database_file import DISK_FAILURES
 from raftlog.sqlite.sql_text import quoted
 
 MAX_ROWID = (1 << 63) - 1

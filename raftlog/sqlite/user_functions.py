@@ -5,7 +5,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Any
 
-from raftlog.machine.applying.faults import CallInterrupted, LocalFailure
+from raftlog.machine.applying.faults import CallInterrupted
+from raftlog.machine.local_failure import LocalFailure
 
 _ANY_ARGUMENTS = -1
 _AGGREGATE_METHODS = ("__init__", "step", "inverse", "value", "finalize")

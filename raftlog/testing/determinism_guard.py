@@ -25,8 +25,8 @@ _OBSERVERS = frozenset(
 
 _SCRATCH_FILES = frozenset(
     f"raftlog.sqlite.{name}"
-    for name in ("authorizer", "database", "database_file", "query_watch", "statements", "transactions")
-)
+    for name in ("authorizer", "database", "query_watch", "statements", "transactions")
+) | {"raftlog.machine.saving.database_file"}
 """Modules that get a frozen clock and zeros as entropy, which they use only to time queries and name scratch files."""
 
 _CLOCKS = [

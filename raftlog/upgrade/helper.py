@@ -24,8 +24,8 @@ import msgspec
 
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progress, Setup
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine

@@ -19,11 +19,11 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import Index
 from raftlog.core.membership import MembershipAt, decode_membership
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.calls import decode_result, encode_call, is_query
 from raftlog.machine.event import Emitted, Position
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.saving.shared_file import SharedFile

@@ -49,7 +49,6 @@ from raftlog.machine.applying.default_dicts import remove_added_keys
 from raftlog.machine.applying.faults import (
     CallInterrupted,
     FaultReport,
-    LocalFailure,
     OtherCode,
     QueryCancelled,
     ReplayDiffers,
@@ -64,6 +63,7 @@ from raftlog.machine.applying.state_parts import digest_for_mark, digest_of_stat
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import CheckpointAt, KeepsFiles, KeepsTimes, LogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal

@@ -22,7 +22,7 @@ class DefaultDicts:
 
         The wrappers of `check_machine` have none, so that check still reports the query.
         """
-        saved = () if machine._state is None else machine._state.names
+        saved = () if machine._state is None else machine._state.live_names
         names = [name for name in saved if isinstance(getattr(machine, name, None), defaultdict)]
         return cls(machine, names) if names else None
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
 from raftlog.core.versions import ANSWERS_INTERRUPTS
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
@@ -43,16 +44,6 @@ class QueryCancelled(BaseException):
 
 class NewerCommandVersion(Exception):
     """A command needs a newer version of the state machine than this node runs, so the node must be upgraded."""
-
-
-class LocalFailure(BaseException):
-    """A resource of this node, such as its disk, failed during a command that is not at fault.
-
-    This is not an `Exception`, so that `except Exception` in the user's code does not swallow it.
-    """
-
-    is_rolled_back = False
-    """Whether the command has certainly left the state unchanged, so that queries may still read the state."""
 
 
 class OtherCode(ApplyStopped):

@@ -43,8 +43,8 @@ def state_parts(machine: StateMachine, view: Any, detail: Detail) -> Iterable[tu
         return machine.state_parts(view, detail)
     state = machine._state
     if state is None or detail == "quick":
-        return [(machine.name, machine.write(view))]
-    return ((name, state.pieces({name: value})) for name, value in view.items())
+        return [(machine.name, machine.write(view if state is None else state.summary(view)))]
+    return ((name, state.pieces({name: value})) for name, value in state.summary(view).items())
 
 
 def digest_of_state(machine: StateMachine, seed: int) -> int:
@@ -65,7 +65,8 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
     """Return whether equal states of a class have the same `AttributeDigest` in any process, on any Python."""
     writers = [vars(base)["write"] for base in machine.__mro__ if "write" in vars(base)]
     is_ours = all(getattr(write, "__module__", "").partition(".")[0] in OWN_PACKAGES for write in writers)
-    if not is_ours or hasattr(machine, KeepsFiles.use_scratch_folder.__name__):
+    has_tables = machine._state is not None and bool(machine._state.table_names)
+    if not is_ours or (hasattr(machine, KeepsFiles.use_scratch_folder.__name__) and not has_tables):
         return False
     return machine._predecessor is None or has_stable_digest(machine._predecessor)
 
@@ -73,8 +74,8 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
 def capture_attributes(machine: StateMachine, view: Any = None) -> Callable[[], AttributeDigest]:
     """Capture a state, and return a function for any thread that digests it. Both raise if it has no encoding."""
     view = machine.capture() if view is None else view
-    extra_size = 0
-    for name in machine._state.names if machine._state else ():
+    view, extra_size = view if machine._state is None else machine._state.summary(view), 0
+    for name in machine._state.live_names if machine._state else ():
         if isinstance(value := getattr(machine, name, None), defaultdict):
             view = {**view, name: Encoded(_without_defaults(value))}
             extra_size += _SORTING_BYTES * len(value)

@@ -32,7 +32,7 @@ from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
-from raftlog.machine.values.type_tree import OPAQUE, is_native
+from raftlog.machine.values.type_tree import OPAQUE, is_native, is_table
 
 _STAND_INS: Mapping[Any, Any] = {
     collections.defaultdict: dict, collections.OrderedDict: dict, collections.Counter: dict, collections.deque: list,
@@ -41,6 +41,11 @@ _STAND_INS: Mapping[Any, Any] = {
 _NIL = msgspec.Raw(msgspec.msgpack.encode(None))
 _HIDDEN_IN_MODELS = ("__pydantic_extra__", "__pydantic_private__")
 _CONTAINERS = (list, tuple, dict, Sequence, Mapping)
+MIGRATION_ADVICE = "; if an annotation has changed, write a `migrate` (`raftlog docs class-upgrades`)"
+
+
+class StoredAttribute:
+    """The base of the descriptors that stand for the attributes of an atomic class."""
 
 
 class ClassState:
@@ -53,6 +58,8 @@ class ClassState:
 
     by_name = True
     """Whether attributes are stored by name, so that older and newer versions of the class can read the snapshot."""
+    table_names: tuple[str, ...] = ()
+    """The attributes that are a `Table`, and so may be larger than memory."""
 
     def __init__(self, owner: str, hints: Mapping[str, Any]) -> None:
         """Build the encoders for the attribute types in `hints`. Raises MachineRefused if a type cannot be encoded."""
@@ -64,6 +71,8 @@ class ClassState:
             if (why := why_unsupported(hint)) is not None:
                 raise MachineRefused(f"attribute '{name}' of {owner} {_container_advice(hint) or why}")
         self.names = tuple(saved)
+        self.live_names = self.names
+        """The attributes whose objects outlive a call."""
         self.is_native = all(map(is_native, saved.values()))
         self._shallow = frozenset(name for name, hint in saved.items() if plain_data.is_shallow(hint))
         self._encoders: dict[str, Callable[[Any], bytes]] = {
@@ -106,12 +115,16 @@ class ClassState:
         return self._view_of({name: getattr(machine, name) for name in self.names})
 
     def _view_of(self, values: Mapping[str, object]) -> dict[str, Any]:
-        containers = {name: _as_plain_container(value) for name, value in values.items()}
+        containers = {name: as_plain_container(value) for name, value in values.items()}
         return plain_data.view(containers, self._shallow, self._encoders)
 
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
         """Encode a view in chunks. Raises MachineRefused if a value cannot be encoded."""
         return plain_data.pieces(view, self._encoders)
+
+    def summary(self, view: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the view to digest in place of `view`. It has the running digest of each table instead of its rows."""
+        return view
 
     def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
         """Set a new state machine's attributes from a snapshot. Attributes that it lacks keep their initial values."""
@@ -119,9 +132,7 @@ class ClassState:
         try:
             saved = self._decode(content)
         except msgspec.ValidationError as error:
-            raise msgspec.ValidationError(
-                f"{error}; if an annotation has changed, write a `migrate` (`raftlog docs class-upgrades`)"
-            ) from None
+            raise msgspec.ValidationError(f"{error}{MIGRATION_ADVICE}") from None
         # Decoding turns an int in a `float` field into a float. Undo that, or this replica would compute and encode
         # differently from one that never restored.
         if self._floats and self._written(saved) != content:
@@ -136,7 +147,7 @@ class ClassState:
             if type(initial) is tuple and type(value) is list and get_origin(self._hints[name]) is Sequence:
                 value = tuple(value)
             if value is not msgspec.UNSET:
-                setattr(machine, name, _fill_container(initial, value, is_shared=references[id(initial)] > 1))
+                setattr(machine, name, fill_container(initial, value, is_shared=references[id(initial)] > 1))
 
     def _written(self, saved: object) -> bytes:
         values = {name: getattr(saved, name) for name in self.names}
@@ -145,13 +156,24 @@ class ClassState:
 
     def copy_from(self, machine: object, before: "ClassState", old: object) -> None:
         """Copy from `old` to a new state machine the attributes that both classes annotate with the same type."""
-        view = before.view(old)
-        same_typed = [
-            name for name in self.names if name in view and before._hints[name] == self._hints[name]
+        ClassState.restore(self, machine, before.encode_attributes(old, self._same_typed(before)))
+
+    def _same_typed(self, before: "ClassState") -> list[str]:
+        return [
+            name for name in self.names if name in before.names and before._hints[name] == self._hints[name]
         ]
-        ClassState.restore(
-            self, machine, ClassState.pieces(before, {name: view[name] for name in same_typed})
-        )
+
+    def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
+        """Encode those of these attributes that are set, as one map."""
+        view = self.view(machine)
+        return ClassState.pieces(self, {name: view[name] for name in names if name in view})
+
+    def change(self, machine: object, work: Callable[..., object], *args: object, old: object = None) -> None:
+        """Run work that may change the whole state, such as a migration from `old`. If it raises, drop the instance."""
+        work(*args)
+        for name in self.names if getattr(getattr(old, "_state", None), "table_names", ()) else ():
+            if is_table(type(value := getattr(machine, name, None))):  # a restore would yield a dict
+                setattr(machine, name, as_plain_container(value))
 
     def difference(self, original: object, restored: object) -> str | None:
         """Describe the first attribute that a restore changed although its encoding is the same, or return None."""
@@ -165,7 +187,7 @@ class ClassState:
         stale = [
             name
             for name in list(vars(original))
-            if _is_cached(original, name) and getattr(original, name) != getattr(restored, name)
+            if is_cached(original, name) and getattr(original, name) != getattr(restored, name)
         ]
         if stale:
             return f"{self._owner}.{stale[0]} is a cached_property, and its state has changed since: make it a property"
@@ -184,7 +206,7 @@ class ClassState:
         except ValueError:  # dicts whose keys are objects need their types
             return name, getattr(self._decode(first), name), getattr(self._decode(second), name)
 
-    def _check_attributes(self, machine: object, *, has_more: bool) -> None:
+    def _check_attributes(self, machine: object, *, has_more: bool, stored: Sequence[str] = ()) -> None:
         attributes = attributes_of(machine)
         if not has_more and (lost := sorted(attributes.keys() - set(self.names))):
             name = lost[0]
@@ -198,13 +220,13 @@ class ClassState:
                 )
                 + ", or override capture, write and restore"
             )
-        for name in self.names:
+        for name in self.live_names:
             if isinstance(getattr(machine, name, None), dataclasses.Field):
                 raise MachineRefused(
                     f"{self._owner}.{name} has field(...) as its default, which only a dataclass understands: set it "
                     "in __init__, or write @dataclass above the class"
                 )
-        if unset := [name for name in self.names if not hasattr(machine, name)]:
+        if unset := [name for name in self.names if name not in stored and not hasattr(machine, name)]:
             raise MachineRefused(
                 f"{self._owner}.{unset[0]} is annotated but never set: set it in __init__, or call "
                 "super().__init__() there"
@@ -224,10 +246,10 @@ def attributes_of(machine: object) -> dict[str, object]:
         for name, member in vars(cls).items()
         if type(member) is _SLOT_TYPE and name != "__weakref__" and hasattr(machine, name)
     }
-    return slots | {name: value for name, value in vars(machine).items() if not _is_cached(machine, name)}
+    return slots | {name: value for name, value in vars(machine).items() if not is_cached(machine, name)}
 
 
-def _is_cached(machine: object, name: str) -> bool:
+def is_cached(machine: object, name: str) -> bool:
     """Return whether an attribute is a `cached_property`, which is recomputed when it is missing."""
     return isinstance(getattr(type(machine), name, None), cached_property)
 
@@ -284,14 +306,21 @@ def saved_type(hint: Any) -> Any:
 def _shape(owner: str, saved: Mapping[str, Any], raw: Iterable[str]) -> type[msgspec.Struct]:
     """Return a struct type that decodes a snapshot's attributes, all of them optional, and skips those in `raw`."""
     fields: list[tuple[str, Any, Any]] = [(name, msgspec.Raw, msgspec.UNSET) for name in raw]
-    for name, hint in saved.items():
-        wide = union_of((_accept_numbers(hint), None, msgspec.UnsetType))
-        try:
-            msgspec.msgpack.Decoder(wide)
-        except TypeError:  # a union that already holds another kind of number
-            wide = union_of((hint, msgspec.UnsetType))
-        fields.append((name, wide, msgspec.UNSET))
+    fields += [
+        (name, stored_type(hint, None, also=(msgspec.UnsetType,)), msgspec.UNSET)
+        for name, hint in saved.items()
+    ]
     return msgspec.defstruct(f"{owner}State", fields, kw_only=True)
+
+
+def stored_type(hint: Any, *wider: Any, also: tuple[Any, ...] = ()) -> Any:
+    """Return the type that decodes a native annotation and the types in `also`, if possible with the `wider` types."""
+    wide = union_of((_accept_numbers(hint), *wider, *also))
+    try:
+        msgspec.msgpack.Decoder(wide)
+    except TypeError:  # a union that already holds another kind of number
+        return union_of((hint, *also))
+    return wide
 
 
 def _accept_numbers(hint: Any) -> Any:
@@ -309,7 +338,7 @@ def _accept_numbers(hint: Any) -> Any:
     return origin[tuple(map(_accept_numbers, arguments))] if origin in _CONTAINERS and arguments else hint
 
 
-def _as_plain_container(value: object) -> object:
+def as_plain_container(value: object) -> object:
     """Convert a special container to the dict or list that a snapshot stores, keeping its order."""
     if type(value) in (dict, list):
         return value
@@ -318,7 +347,7 @@ def _as_plain_container(value: object) -> object:
     return list(value) if isinstance(value, MutableSequence) and not isinstance(value, bytearray) else value
 
 
-def _fill_container(first: Any, value: Any, *, is_shared: bool = False) -> Any:
+def fill_container(first: Any, value: Any, *, is_shared: bool = False) -> Any:
     """Return the restored `value`, moved into the initial container `first` if that has a special type or is shared."""
     if type(first) is type(value) and not is_shared:
         return value
@@ -326,7 +355,7 @@ def _fill_container(first: Any, value: Any, *, is_shared: bool = False) -> Any:
         if isinstance(first, collections.defaultdict) and first.default_factory is not None:
             make = first.default_factory
             value = {
-                key: _fill_container(make(), item) if type(item) in (dict, list) else item
+                key: fill_container(make(), item) if type(item) in (dict, list) else item
                 for key, item in value.items()
             }
     elif not (isinstance(first, MutableSequence) and isinstance(value, list)):
@@ -503,7 +532,7 @@ def _lost_attribute(kind: type, originals: list[Any], copies: list[Any], place: 
         original, copy = vars(live), vars(restored)
         if len(original) != len(copy):
             for name in sorted(original.keys() - copy.keys()) if is_model(kind) else ():
-                if _is_cached(restored, name) and getattr(live, name) != getattr(restored, name):
+                if is_cached(restored, name) and getattr(live, name) != getattr(restored, name):
                     return f"{place}.{name} is a cached_property, and its object has changed since: make it a property"
             lost = [name for name in original.keys() - copy.keys() if not hasattr(kind, name)]
             if lost:

@@ -39,14 +39,15 @@ def is_shallow(annotation: Any) -> bool:
     """Return whether a shallow copy isolates a value of this type: a dict or list whose contents are immutable."""
     match type_tree(annotation):
         case shapes.DictType(key_type=key, value_type=value):
-            return _is_immutable(key) and _is_immutable(value)
+            return is_immutable(key) and is_immutable(value)
         case shapes.ListType(item_type=item):
-            return _is_immutable(item)
+            return is_immutable(item)
         case _:
             return False
 
 
-def _is_immutable(node: shapes.Type) -> bool:
+def is_immutable(node: shapes.Type) -> bool:
+    """Return whether no value of a type can be changed in place."""
     return all(
         bool(nested.cls.__struct_config__.frozen)
         if isinstance(nested, shapes.StructType)

@@ -26,7 +26,7 @@ _MAP_BYTES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
 """The first bytes of maps in MessagePack."""
 
 
-_SNAPSHOT_METHODS = ("capture", "write", "restore")
+SNAPSHOT_METHODS = ("capture", "write", "restore")
 
 
 def choose_state(
@@ -45,12 +45,12 @@ def choose_state(
     Raises:
         MachineRefused: a snapshot would lose part of the state.
     """
-    overridden = [name for name in _SNAPSHOT_METHODS if getattr(cls, name) is not getattr(root, name)]
-    if overridden and len(overridden) < len(_SNAPSHOT_METHODS):
+    overridden = [name for name in SNAPSHOT_METHODS if getattr(cls, name) is not getattr(root, name)]
+    if overridden and len(overridden) < len(SNAPSHOT_METHODS):
         raise MachineRefused(
             f"{cls.__name__} overrides {' and '.join(overridden)} only: capture, write and restore go together"
         )
-    parts: list[Any] = inheritance.saving_classes(cls, root, _SNAPSHOT_METHODS)
+    parts: list[Any] = inheritance.saving_classes(cls, root, SNAPSHOT_METHODS)
     # The usual case: no class overrides the snapshot methods, so the annotated attributes are the state.
     if not parts:
         cls._attributes = state = ClassState(cls.__name__, hints(cls))

@@ -119,6 +119,11 @@ def is_native(annotation: Any) -> bool:
     return _native_tree(annotation) is not None
 
 
+def is_table(hint: Any) -> bool:
+    """Return whether an annotation is a `Table`, without importing SQLite."""
+    return getattr(get_origin(hint) or hint, "_is_raftlog_table", False) is True
+
+
 def msgspec_tree(annotation: Any) -> shapes.Type:
     """Return what `msgspec.inspect.type_info` does, from the cache if the annotation is native."""
     return _native_tree(annotation) or shapes.type_info(annotation)
@@ -279,6 +284,11 @@ def _leaf(annotation: Any, scope: _Scope) -> shapes.Type:
         case shapes.CustomType(cls=cls) if hasattr(cls, "parse_obj"):
             raise UnsupportedType(
                 f"({cls.__name__}) is a model of pydantic 1: derive it from pydantic 2's BaseModel"
+            )
+        case shapes.CustomType() if is_table(annotation):
+            raise UnsupportedType(
+                "contains a Table, which can only be a whole attribute of a Machine: use a dict here, or one table "
+                "with tuples as keys"
             )
         case shapes.CustomType(cls=cls) if cls is not object:
             raise UnsupportedType(f"({getattr(cls, '__name__', cls)}) {CUSTOM}{_replacement_of(cls)}")

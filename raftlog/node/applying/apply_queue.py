@@ -23,7 +23,6 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import (
     MIGRATION_MANUAL,
     FaultReport,
-    LocalFailure,
     OtherCode,
     ReplayDiffers,
     SlowCommand,
@@ -31,6 +30,7 @@ from raftlog.machine.applying.faults import (
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import ApplyStopped, StateMachine

@@ -15,8 +15,8 @@ from raftlog.core.deployment import MARK, CodeReport, Marked, Record, Surroundin
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros, NodeId
 from raftlog.core.ready import Proposed
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.state_parts import digest_for_mark
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.deploying.parts import ReplicaParts

@@ -19,10 +19,10 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable, Progress, Setup
 from raftlog.machine.applying.takeover import StateLost, TakenOver, Takeover
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.node.codes import Codes, Helper, LocalHelper

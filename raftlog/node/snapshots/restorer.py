@@ -9,8 +9,8 @@ from typing import Protocol, TypeAlias
 from raftlog.core.deployment import Code, Deployment
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
-from raftlog.machine.applying.faults import LocalFailure
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
 from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.context import GroupContext

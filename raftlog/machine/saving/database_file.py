@@ -1,4 +1,4 @@
-"""The scratch file of an `SqlMachine`'s database, and its snapshot stream.
+"""The scratch file of an `SqlMachine` or of tables, and the snapshot stream of an `SqlMachine`.
 
 `PinnedDatabase` holds a read transaction while commands go on. `DatabaseView` streams the pinned pages, with free
 pages and process-specific header fields cleared, so that all replicas produce identical bytes.
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from raftlog.machine.applying.faults import LocalFailure
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.util.fsync import sync_contents
 
 CHUNK_BYTES = 1 << 20
@@ -127,7 +127,7 @@ class PinnedDatabase:
     """
 
     def __init__(
-        self, file: Path, descriptor: Descriptor, *, whole: bool = False, pooled: bool = False
+        self, file: Path, descriptor: Descriptor | None = None, *, whole: bool = False, pooled: bool = False
     ) -> None:
         """Connect and start the read transaction.
 
@@ -155,12 +155,13 @@ class PinnedDatabase:
         self.done = True
 
     def __del__(self) -> None:
-        self.close()
+        if hasattr(self, "connection"):
+            self.close()
 
 
 def read_pinned(pinned: PinnedDatabase) -> Iterator[bytes]:
     """Yield a pinned database in chunks: directly from its file if fully checkpointed, otherwise from a copy."""
-    if pinned.whole:
+    if pinned.whole and pinned.descriptor is not None:
         try:
             yield from _read_file(pinned.descriptor.number)
         finally:

@@ -1,0 +1,11 @@
+"""Atomic classes, whose commands roll back, and their tables. Between two calls, their state exists only as bytes.
+
+- `table`: `Table`, the mapping that users see.
+- `wiring`: turns a class's attributes into descriptors, and its methods into transactions.
+- `state`: the snapshots and migrations of such a class.
+- `store`: the encoded state of one instance, and the beginning and end of its calls.
+- `transaction`: the objects that one call has fetched or assigned.
+- `references`: finds the objects that a long call can no longer reach.
+- `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
+- `rows`, `row_file`: a table's encoded rows, and the SQLite file that holds them.
+"""

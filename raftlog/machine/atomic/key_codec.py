@@ -1,0 +1,182 @@
+"""`KeyCodec`: encodes the keys of a table as bytes that sort like the keys.
+
+Snapshots and digests hold these bytes, so no release may change them. A key begins with a letter for its type, so that
+no other type can misread it. Each part of a tuple ends with `00 01`, and its zero bytes are written as `00 ff`.
+"""
+
+import datetime as dt
+from collections.abc import Callable, Mapping
+from enum import Enum
+from itertools import cycle
+from numbers import Number
+from typing import Any, Final
+from uuid import UUID
+
+from msgspec import inspect as shapes
+
+from raftlog.machine.values.nodes import children, classes_of, unwrapped
+from raftlog.machine.values.type_tree import UnsupportedType
+
+FIRST: Final = b""
+"""Sorts before every key."""
+END: Final = b"\xff"
+"""Sorts after every key."""
+
+_MICROSECOND: Final = dt.timedelta(microseconds=1)
+_EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+_EPOCHS: Final = _EPOCH.replace(tzinfo=None), _EPOCH
+_PART_END: Final = b"\0\1"
+
+
+class KeyCodec:
+    """The encoding of one key type. `pack` raises TypeError, and `unpack` ValueError, for a key of another type."""
+
+    def pack(self, key: Any) -> bytes:
+        raise NotImplementedError
+
+    def unpack(self, data: bytes) -> Any:
+        raise NotImplementedError
+
+    def pack_bound(self, key: Any) -> bytes:
+        """Encode the start or stop of a range, which may be the first parts of a tuple."""
+        return self.pack(key)
+
+    def prefix_range(self, prefix: Any) -> tuple[bytes, bytes]:
+        """Return the start and stop of the keys with a prefix."""
+        start = self.pack_bound(prefix)
+        if not isinstance(prefix, str | bytes | tuple):
+            raise TypeError("only str, bytes and tuple keys have prefixes: pass `start` and `stop` instead")
+        stem = start.rstrip(b"\xff")
+        return start, stem[:-1] + bytes((stem[-1] + 1,))
+
+
+def key_codec(node: shapes.Type) -> KeyCodec:
+    """Return the codec for a type of keys. Raises UnsupportedType."""
+    match node := unwrapped(node):
+        case shapes.TupleType() | shapes.VarTupleType() | shapes.NamedTupleType():
+            return _Tuple(node)
+        case shapes.EnumType(cls=cls) if (kinds := {type(each.value) for each in cls}) in ({str}, {int}):
+            return _Member(cls, _Scalar(kinds.pop()))
+        case _ if len(classes := classes_of(node)) == 1 and classes[0] in _SCALARS:
+            return _Scalar(classes[0])
+        case _:
+            raise UnsupportedType(
+                "has keys that a table cannot sort: use str, bytes, int, bool, UUID, date, datetime, an enum, or a "
+                "tuple or NamedTuple of these. In place of a float or Decimal, count a small unit as an int"
+            )
+
+
+class _Scalar(KeyCodec):
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
+        self._tag, self._pack, self._unpack = _SCALARS[cls]
+
+    def pack(self, key: Any) -> bytes:
+        return self._tag + self._pack(key if type(key) is self._cls else self._convert(key))
+
+    def unpack(self, data: bytes) -> Any:
+        if data[:1] != self._tag:
+            raise ValueError(f"a stored key is no {self._cls.__name__}")
+        return self._unpack(data[1:])
+
+    def _convert(self, key: Any) -> Any:
+        """Accept what a dict would take for the same key, such as a subclass, or 2.0 for 2."""
+        if isinstance(key, self._cls) and not (self._cls is dt.date and isinstance(key, dt.datetime)):
+            return key
+        number: Any = key
+        if (
+            issubclass(self._cls, int)
+            and isinstance(key, Number)
+            and number % 1 == 0
+            and self._cls(number) == number
+        ):
+            return self._cls(number)
+        raise _mismatch(self._cls.__name__, key)
+
+
+class _Member(KeyCodec):
+    def __init__(self, cls: type[Enum], values: KeyCodec) -> None:
+        self._cls = cls
+        self._values = values
+
+    def pack(self, key: Any) -> bytes:
+        # The members of an `IntEnum` or `StrEnum` equal their values.
+        member = key if type(key) is self._cls else next((each for each in self._cls if each == key), None)
+        if member is None:
+            raise _mismatch(self._cls.__name__, key)
+        return self._values.pack(member.value)
+
+    def unpack(self, data: bytes) -> Any:
+        return self._cls(self._values.unpack(data))
+
+
+class _Tuple(KeyCodec):
+    def __init__(self, node: shapes.Type) -> None:
+        self._parts = [key_codec(part) for part in children(node)]
+        self._length = None if isinstance(node, shapes.VarTupleType) else len(self._parts)
+        self._build: Callable[[Any], Any] = getattr(classes_of(node)[0], "_make", tuple)
+        self._name = "tuple" if self._length is None else f"tuple of {self._length} parts"
+
+    def pack(self, key: Any) -> bytes:
+        if isinstance(key, tuple) and self._length not in (None, len(key)):
+            raise _mismatch(self._name, key)
+        return self.pack_bound(key)
+
+    def pack_bound(self, key: Any) -> bytes:
+        if not isinstance(key, tuple) or (self._length is not None and len(key) > self._length):
+            raise _mismatch(self._name, key)
+        parts = zip(cycle(self._parts), key)
+        return b"t" + b"".join(
+            [codec.pack(part).replace(b"\0", b"\0\xff") + _PART_END for codec, part in parts]
+        )
+
+    def unpack(self, data: bytes) -> Any:
+        parts = data[1:].split(_PART_END)[:-1]
+        if data[:1] != b"t" or self._length not in (None, len(parts)):
+            raise ValueError(f"a stored key is no {self._name}")
+        return self._build(
+            [codec.unpack(part.replace(b"\0\xff", b"\0")) for codec, part in zip(cycle(self._parts), parts)]
+        )
+
+
+def _mismatch(expected: str, key: object) -> TypeError:
+    return TypeError(f"a key of this table needs a {expected}, not {key!r:.60}")
+
+
+def _pack_int(number: int) -> bytes:
+    """Encode an integer as its signed length in bytes, followed by its two's complement."""
+    length = (number.bit_length() + 7) // 8
+    if length > 127:
+        raise TypeError("an integer in a key may have at most 127 bytes")
+    if number < 0:
+        return bytes((128 - length,)) + (number + (1 << 8 * length)).to_bytes(length)
+    return bytes((128 + length,)) + number.to_bytes(length)
+
+
+def _unpack_int(data: bytes) -> int:
+    return int.from_bytes(data[1:]) - (1 << 8 * (len(data) - 1) if data[0] < 128 else 0)
+
+
+def _pack_moment(moment: dt.datetime) -> bytes:
+    is_aware = moment.utcoffset() is not None
+    return bytes((is_aware,)) + _pack_int((moment - _EPOCHS[is_aware]) // _MICROSECOND)
+
+
+_SCALARS: Final[Mapping[type, tuple[bytes, Callable[[Any], bytes], Callable[[bytes], Any]]]] = {
+    str: (
+        b"s",
+        lambda text: text.encode("utf-8", "surrogatepass"),
+        lambda data: data.decode("utf-8", "surrogatepass"),
+    ),
+    bytes: (b"b", bytes, bytes),
+    int: (b"i", _pack_int, _unpack_int),
+    bool: (b"i", _pack_int, lambda data: bool(_unpack_int(data))),
+    UUID: (b"u", lambda id: id.bytes, lambda data: UUID(bytes=data)),
+    dt.date: (
+        b"d",
+        lambda day: _pack_int(day.toordinal()),
+        lambda data: dt.date.fromordinal(_unpack_int(data)),
+    ),
+    dt.datetime: (b"m", _pack_moment, lambda data: _EPOCHS[data[0]] + _unpack_int(data[1:]) * _MICROSECOND),
+}
+"""The tag, encoder and decoder of each class."""

@@ -1,0 +1,34 @@
+"""The limits of tables. Results depend on these numbers, so a change needs a feature level."""
+
+from typing import Final, Literal
+
+from raftlog.machine.errors import MachineError
+
+MAX_KEY_BYTES: Final = 4 << 10
+MAX_ROW_BYTES: Final = 16 << 20
+MAX_CHANGED_BYTES: Final = 64 << 20
+ROW_OVERHEAD: Final = 200
+"""What a changed row counts in addition to its key and value, for its objects in memory."""
+
+
+class TableLimitExceeded(MachineError):
+    """A key, a row or all changes of a command are too large for a `Table`, so the command has changed nothing.
+
+    The commands of a class with tables need not declare this error. `size` and `limit` are in bytes.
+    """
+
+    table: str
+    part: Literal["key", "row", "changes"]
+    size: int
+    limit: int
+
+    def __str__(self) -> str:
+        subject, remedy = {
+            "key": (f"a key of {self.table} has", "use a hash of it as the key"),
+            "row": (f"a row of {self.table} has", "spread it over several rows"),
+            "changes": (
+                f"one command's changes to {self.table} and any other tables have at least",
+                "change fewer rows, and continue in a timer or in another command",
+            ),
+        }[self.part]
+        return f"{subject} {self.size:,} bytes, and the limit is {self.limit:,}: {remedy}"

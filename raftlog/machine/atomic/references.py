@@ -1,0 +1,68 @@
+"""Finds the values that the running code can no longer reach, and so can no longer change.
+
+A loop over a large table must forget the rows that it has passed, but a forgotten row would miss a later change in
+place. Lists and dicts have no weak references, so this module compares reference counts, as the garbage collector does.
+A count that is too high only keeps a row in memory.
+"""
+
+import gc
+import sys
+from collections.abc import Collection, Sequence
+from enum import Enum
+from functools import cache
+from typing import Any, Literal
+
+import msgspec
+
+from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
+
+
+def find_unreachable(holders: Sequence[Any], *, may_share: bool) -> list[bool]:
+    """Return for each holder whether nothing else refers to a mutable part of its `value`.
+
+    With `may_share`, references from the other holders' values do not count.
+    """
+    objects: dict[int, object] = {0: []}  # the first object measures the references of this function itself
+    known = {0: 0}
+
+    def visit(value: Any, parts: list[int]) -> bool:
+        """Count a reference to a value, and return whether anything can be changed through that value."""
+        if (kind := _kind_of(type(value))) == "leaf":  # type: ignore[arg-type]
+            return False
+        if (key := id(value)) in known:
+            known[key] += may_share
+            parts += (key, *below.get(key, ()))
+            return True
+        known[key], first = 1, len(parts)
+        items = msgspec.structs.astuple(value) if kind == "struct" else gc.get_referents(value)
+        has_mutable_parts = [item for item in items if type(item) not in SCALAR_TYPES and visit(item, parts)]
+        if kind == "frozen" and not has_mutable_parts:
+            del known[key]
+            return False
+        objects[key], below[key] = value, parts[first:]
+        parts.append(key)
+        return True
+
+    below: dict[int, list[int]] = {}
+    parts_by_holder: list[list[int]] = [[] for _ in holders]
+    for holder, parts in zip(holders, parts_by_holder, strict=True):
+        visit(holder.value, parts)
+    counts = dict(zip(objects, map(sys.getrefcount, objects.values()), strict=True))
+    held = {key for key, count in counts.items() if count - counts[0] != known[key]}
+    objects.clear()  # `visit` refers to itself, so its variables outlive this call
+    return list(map(held.isdisjoint, parts_by_holder))
+
+
+@cache
+def _kind_of(cls: type) -> Literal["leaf", "frozen", "struct", "mutable"]:
+    if issubclass(cls, str | bytes | type | Enum):
+        return "leaf"
+    if issubclass(cls, tuple | frozenset):
+        return "frozen"
+    if issubclass(cls, msgspec.Struct):
+        return "struct"
+    return (
+        "mutable"
+        if issubclass(cls, Collection) or field_names(cls) or hasattr(cls, "model_fields")
+        else "leaf"
+    )

@@ -1,0 +1,234 @@
+"""`RowFile`: the scratch database with the records of one instance's tables. Only this module knows of SQLite.
+
+The file is opened when the first record is written, so small tables need no descriptor. It has a WAL only while a
+snapshot reads an earlier state: a start never trusts the file, and a WAL would triple the writes.
+"""
+
+import sqlite3
+import threading
+import weakref
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.database_file import PinnedDatabase, remove_database, scratch_file
+
+_CACHE_BYTES: Final = 16 << 20
+"""The page caches of all files of a process together."""
+_MIN_CACHE_BYTES: Final = 64 << 10
+_READ_RECORDS: Final = 64
+_READ_BYTES: Final = 1 << 20
+_SETTINGS: Final = (
+    "page_size = 4096", "journal_mode = memory", "synchronous = off", "wal_autocheckpoint = 0", "secure_delete = on",
+    "mmap_size = 0", "cell_size_check = on",
+)  # fmt: skip
+_SCHEMA: Final = "create table records (owner integer, start blob, body blob, unique (owner, start))"
+_FIND: Final = "select body from records where owner = ? and start {} ? order by start desc limit 1"
+_FIND_AT, _FIND_BEFORE = _FIND.format("<="), _FIND.format("<")
+_STORE: Final = (
+    "insert into records values (?, ?, ?) on conflict (owner, start) do update set body = excluded.body"
+)
+_LIST: Final = (
+    "select group_concat(id || ' ' || size) from (select rowid as id, length(body) as size from records "
+    f"where owner = ? and start >= ? order by start limit {_READ_RECORDS})"
+)
+_FAILURES: Final = (sqlite3.Error, OSError, UnicodeDecodeError)
+
+_open_files: "weakref.WeakSet[RowFile]" = weakref.WeakSet()
+
+
+class RowFile:
+    """Records by the number of their table and their start key. The methods are thread-safe, and raise LocalFailure.
+
+    Invariant: after a failure, nothing more is read or written.
+    """
+
+    def __init__(self) -> None:
+        self.failure: str = ""
+        """Why the file can no longer be trusted, so that the state must be rebuilt; empty if it is sound."""
+        self.lock = threading.RLock()
+        self.path: Path | None = None
+        self.cache_bytes = _CACHE_BYTES
+        """This file's share of the process's cache."""
+        self._folder: Path | None = None
+        self._connection: sqlite3.Connection | None = None
+        self._unpinned = weakref.WeakSet[FileView]()
+        """The views of the current content, which must be pinned before the next write."""
+        self._pins = weakref.WeakSet[PinnedDatabase]()
+        self._has_wal = False
+
+    def use_folder(self, folder: Path) -> None:
+        """Keep the records in `folder` instead of in memory, also those that `__init__` has written."""
+        self._folder = folder
+        if (in_memory := self._connection) is not None:
+            with self._between_transactions():
+                in_memory.backup(self._open())
+                in_memory.close()
+
+    def close(self) -> None:
+        """Remove the file. Earlier views remain readable."""
+        with self.lock:
+            with suppress(LocalFailure):
+                self.pin_views()
+            self.failure = self.failure or "the tables have been replaced"
+            if self._connection is not None:
+                self._finalizer()
+            _open_files.discard(self)
+
+    def fail(self, problem: object) -> LocalFailure:
+        """Mark the file as unusable, and return the exception to raise."""
+        self.failure = self.failure or f"the scratch file of the tables failed: {problem}"
+        return LocalFailure(self.failure)
+
+    def find(self, owner: int, key: bytes, *, before: bool) -> object:
+        """Return the last record that starts at or `before` a key. A damaged file may return anything. Hold `lock`."""
+        if self.failure or self._connection is None:
+            raise self.fail("it was never written")
+        try:
+            found = self._connection.execute(_FIND_BEFORE if before else _FIND_AT, (owner, key)).fetchone()
+        except _FAILURES as error:
+            raise self.fail(error) from error
+        return found and found[0]
+
+    def write(
+        self,
+        owner: int,
+        records: Sequence[tuple[bytes, bytes]],
+        removed: Iterable[bytes],
+        *,
+        syncs: bool = False,
+    ) -> None:
+        """Remove records, then store others. A bulk load `syncs`, or its dirty pages would delay the Raft log."""
+        with self.lock:
+            self.pin_views()
+            with self._between_transactions() as connection:
+                self._adjust(connection, syncs=syncs)
+                connection.execute("begin")
+                connection.executemany(
+                    "delete from records where owner = ? and start = ?", [(owner, start) for start in removed]
+                )
+                connection.executemany(_STORE, [(owner, *record) for record in records])
+                connection.commit()
+
+    def clear(self, owner: int) -> None:
+        """Remove all records of a table."""
+        with self.lock:
+            if self._connection is not None:
+                self.pin_views()
+                with self._between_transactions() as connection:
+                    connection.execute("delete from records where owner = ?", (owner,))
+
+    def view(self) -> "FileView":
+        """Return a view of the current records. This costs nothing until the view is read or the file changes."""
+        view = FileView(self)
+        if self._connection is not None:
+            self._unpinned.add(view)
+        return view
+
+    def pin_views(self) -> None:
+        """Give each view of the current content a connection of its own."""
+        with self.lock:
+            while self._unpinned:
+                with (
+                    suppress(KeyError),
+                    self._between_transactions() as connection,
+                ):  # the view may just have died
+                    view = self._unpinned.pop()
+                    if self.path is None:
+                        view.connection = _connect(":memory:")
+                        weakref.finalize(view, view.connection.close)
+                        connection.backup(view.connection)
+                        continue
+                    self._has_wal = connection.execute("pragma journal_mode = wal").fetchone() == ("wal",)
+                    view.pinned = PinnedDatabase(self.path)
+                    view.connection = view.pinned.connection
+                    self._pins.add(view.pinned)
+
+    @contextmanager
+    def _between_transactions(self) -> Iterator[sqlite3.Connection]:
+        """Suspend the standing transaction, which saves each read its locks, and keeps other programs from blocking."""
+        if self.failure:
+            raise LocalFailure(self.failure)
+        try:
+            (connection := self._connection or self._open()).commit()
+            yield connection
+            (self._connection or connection).execute("begin exclusive")
+        except (*_FAILURES, LocalFailure) as error:
+            raise self.fail(error) from error
+
+    def _open(self) -> sqlite3.Connection:
+        if self._folder is None:
+            connection = _connect(":memory:")
+        else:
+            with scratch_file(self._folder) as self.path:
+                connection = _connect(self.path)
+            _open_files.add(self)
+        self._finalizer = weakref.finalize(self, _remove, connection, self.path)
+        self._connection, self._settings = connection, (0, False)
+        for setting in _SETTINGS:
+            connection.execute(f"pragma {setting}").fetchall()
+        connection.execute(_SCHEMA)
+        return connection
+
+    def _adjust(self, connection: sqlite3.Connection, *, syncs: bool) -> None:
+        """Remove a WAL that no view needs, and take this file's present share of the cache."""
+        if self._has_wal and all(pinned.done for pinned in self._pins):
+            connection.execute("pragma wal_checkpoint(passive)").fetchall()
+            try:
+                self._has_wal = connection.execute("pragma journal_mode = memory").fetchone() == ("wal",)
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:  # another connection is still open
+                    raise
+        if self.path is not None:
+            self.cache_bytes = max(_MIN_CACHE_BYTES, _CACHE_BYTES // (len(_open_files) + 1))
+        if self._settings != (self.cache_bytes, syncs):
+            self._settings = self.cache_bytes, syncs
+            connection.execute(f"pragma cache_size = -{self.cache_bytes >> 10}")
+            connection.execute(f"pragma synchronous = {'normal' if syncs else 'off'}")
+
+
+class FileView:
+    """The records at one moment, which another thread may read while the file changes."""
+
+    def __init__(self, file: RowFile) -> None:
+        self.file = file
+        self.connection: sqlite3.Connection | None = None
+        self.pinned: PinnedDatabase | None = None
+
+    def read(self, owner: int, start: bytes) -> Sequence[object]:
+        """Return the next few records from a start key on. Raises LocalFailure."""
+        if self.connection is None:
+            self.file.pin_views()
+        if self.connection is None:
+            raise self.file.fail("it could not be pinned")
+        assert self.pinned is None or not self.pinned.done, "a view of a file is written only once"
+        # Each row of a result releases the GIL, which a busy node returns only after milliseconds. So fetch one row.
+        try:
+            (listed,) = self.connection.execute(_LIST, (owner, start)).fetchone()
+            ids, total = list[int](), 0
+            for id, size in map(str.split, listed.split(",") if listed else ()):
+                ids.append(int(id))
+                if (total := total + int(size)) > _READ_BYTES:
+                    break
+            columns = ", ".join(["(select body from records where rowid = ?)"] * len(ids)) or "null"
+            with closing(self.connection.execute(f"select {columns}", ids)) as cursor:
+                return tuple(cursor.fetchone())
+        except (*_FAILURES, ValueError) as error:
+            raise self.file.fail(error) from error
+
+    def close(self) -> None:
+        """Let the file drop its WAL. The checkpoint runs in the calling thread."""
+        if self.pinned is not None:
+            self.pinned.close()
+
+
+def _connect(path: Path | str) -> sqlite3.Connection:
+    return sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+
+
+def _remove(connection: sqlite3.Connection, path: Path | None) -> None:
+    connection.close()
+    if path is not None:
+        remove_database(path)

@@ -1,0 +1,273 @@
+"""`Rows`: the encoded rows of one table, in the order of their keys.
+
+Neighbouring rows share one record of about a page in SQLite. A record names the range of keys that it covers, and has
+a checksum. So every read proves its answer, also that a key is absent: with a record for each row, a damaged index
+would silently hide rows. A snapshot also needs far fewer calls into SQLite.
+"""
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate, repeat
+from operator import add, attrgetter
+from typing import Final, NamedTuple, TypeAlias
+
+import msgspec
+from xxhash import xxh3_64_digest, xxh3_64_intdigest
+
+from raftlog.machine.atomic.key_codec import END, FIRST
+from raftlog.machine.atomic.row_file import FileView, RowFile
+
+RECORD_BYTES = 4000
+BUFFER_BYTES = 256 << 10
+"""The size of the changed records at which they are written. No result depends on this size, or on that of records."""
+_LOAD_FACTOR: Final = 8
+_BATCH_BYTES: Final = 256 << 10
+_ROW_BYTES: Final = 24
+"""What a row counts in addition to its key and value."""
+_RECENT: Final = 4
+_MASK: Final = (1 << 64) - 1
+
+Batch: TypeAlias = tuple[list[bytes], list[bytes]]
+"""Ascending keys, and their values."""
+
+
+class Totals(NamedTuple):
+    """The number of rows, the bytes of their keys and values, and the sum of their hashes."""
+
+    rows: int = 0
+    size: int = 0
+    digest: int = 0
+
+    def with_batch(self, keys: list[bytes], values: list[bytes]) -> "Totals":
+        digest = self.digest + sum(map(xxh3_64_intdigest, values, map(xxh3_64_intdigest, keys)))
+        return Totals(
+            self.rows + len(keys), self.size + sum(map(len, keys)) + sum(map(len, values)), digest & _MASK
+        )
+
+
+class _Record(msgspec.Struct, array_like=True, gc=False):
+    """All rows with `start <= key < stop`."""
+
+    start: bytes
+    stop: bytes
+    size: int
+    keys: list[bytes]
+    values: list[bytes]
+
+    def copy(self) -> "_Record":
+        return _Record(self.start, self.stop, self.size, self.keys.copy(), self.values.copy())
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(_Record).decode
+_start = attrgetter("start")
+
+
+class Rows:
+    """A sorted map from bytes to bytes. The methods raise LocalFailure.
+
+    Invariants:
+
+    - The changed records, and the file's records outside their ranges, cover every key exactly once.
+    - A read changes nothing but `_recent`, in one step, so a query may be interrupted on any line.
+    """
+
+    def __init__(self, file: RowFile, number: int) -> None:
+        self._file = file
+        self._number = number
+        self.version = 0
+        """Incremented by each change, which invalidates a running `scan`."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self.count = self.size = self._digest = self._buffered = 0
+        self._changed = [_Record(FIRST, END, 0, [], [])]
+        self._removed: list[bytes] = []
+        self._recent: tuple[_Record, ...] = ()
+
+    @property
+    def totals(self) -> Totals:
+        return Totals(self.count, self.size, self._digest & _MASK)
+
+    def get(self, key: bytes) -> bytes | None:
+        record = self._record_at(key)
+        at = bisect_left(keys := record.keys, key)
+        return record.values[at] if at < len(keys) and keys[at] == key else None
+
+    def scan(self, start: bytes, stop: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows with `start <= key < stop`."""
+        while start < stop:
+            record = self._record_before(stop) if reverse else self._record_at(start)
+            part = slice(bisect_left(record.keys, start), bisect_left(record.keys, stop))
+            rows = zip(record.keys[part], record.values[part], strict=True)
+            start, stop = (start, record.start) if reverse else (record.stop, stop)
+            yield from reversed(list(rows)) if reverse else rows
+
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Store a row, or remove it if the value is None."""
+        self.version += 1
+        record, seed = self._changed_record_at(key), xxh3_64_intdigest(key)
+        keys, values, rows, growth = record.keys, record.values, 0, 0
+        at = bisect_left(keys, key)
+        if at < len(keys) and keys[at] == key:
+            rows, growth = -1, -len(keys.pop(at)) - len(old := values.pop(at))
+            self._digest -= xxh3_64_intdigest(old, seed)
+        if value is not None:
+            keys.insert(at, key)
+            values.insert(at, value)
+            rows, growth = rows + 1, growth + len(key) + len(value)
+            self._digest += xxh3_64_intdigest(value, seed)
+        self.count += rows
+        self.size += growth
+        record.size += growth + rows * _ROW_BYTES
+        self._buffered += growth + rows * _ROW_BYTES
+        if value is None and record.size < RECORD_BYTES // 4 and record.stop != END:
+            self._merge_with_next(record)
+        if record.size > RECORD_BYTES:
+            # Ascending keys would otherwise leave all records half empty.
+            is_append = rows > 0 and at == len(keys) - 1
+            self._split(record, RECORD_BYTES * 7 // 8 if is_append else RECORD_BYTES * 5 // 8)
+        if self._buffered > BUFFER_BYTES or self._buffered > self._file.cache_bytes:
+            self._flush(len(self._changed))
+
+    def load(self, batches: Iterable[Batch]) -> None:
+        """Replace all rows. The batches may come from an earlier view of these rows."""
+        self.version += 1
+        self._file.clear(self._number)
+        self._reset()
+        for keys, values in batches:
+            last, size = self._changed[-1], self.size
+            self.count, self.size, self._digest = self.totals.with_batch(keys, values)
+            self._buffered += self.size - size + len(keys) * _ROW_BYTES
+            last.keys += keys
+            last.values += values
+            self._split(last, RECORD_BYTES * 7 // 8)
+            if self._buffered > _LOAD_FACTOR * BUFFER_BYTES:
+                self._flush(len(self._changed) - 1, syncs=True)
+        if self._buffered > BUFFER_BYTES:
+            self._flush(len(self._changed))
+
+    def view(self, file: FileView) -> "RowsView":
+        """Capture the rows. `file` is a view of the same moment."""
+        return RowsView(
+            file, self._number, self.totals, {record.start: record.copy() for record in self._changed}
+        )
+
+    def _record_at(self, key: bytes) -> _Record:
+        changed = self._changed
+        if (at := bisect_right(changed, key, key=_start)) and key < changed[at - 1].stop:
+            return changed[at - 1]
+        return self._stored_record_at(key)
+
+    def _stored_record_at(self, key: bytes) -> _Record:
+        for record in self._recent:
+            if record.start <= key < record.stop:
+                return record
+        return self._read(key, before=False)
+
+    def _record_before(self, key: bytes) -> _Record:
+        changed = self._changed
+        if (at := bisect_left(changed, key, key=_start)) and key <= changed[at - 1].stop:
+            return changed[at - 1]
+        return self._read(key, before=True)
+
+    def _read(self, key: bytes, *, before: bool) -> _Record:
+        with (file := self._file).lock:
+            record = _checked(file, self._number, file.find(self._number, key, before=before))
+            if not (record.start < key <= record.stop if before else record.start <= key < record.stop):
+                raise file.fail("a record is missing")
+            self._recent = record, *self._recent[: _RECENT - 1 if record.size < _BATCH_BYTES else 0]
+        return record
+
+    def _changed_record_at(self, key: bytes) -> _Record:
+        changed = self._changed
+        if (at := bisect_right(changed, key, key=_start)) and key < changed[at - 1].stop:
+            return changed[at - 1]
+        changed.insert(at, record := self._stored_record_at(key))
+        self._buffered += record.size
+        return record
+
+    def _merge_with_next(self, record: _Record) -> None:
+        following = self._changed_record_at(record.stop)
+        del self._changed[bisect_left(self._changed, following.start, key=_start)]
+        self._removed.append(following.start)
+        self._buffered += _ROW_BYTES + len(following.start)
+        record.stop = following.stop
+        record.size += following.size
+        record.keys += following.keys
+        record.values += following.values
+
+    def _split(self, record: _Record, size: int) -> None:
+        """Cut a changed record into records of at most `size` bytes, or of one row."""
+        keys, values, stop = record.keys, record.values, record.stop
+        for first, end, part_size in _cuts(keys, values, size):
+            part = keys[end] if end < len(keys) else stop, part_size, keys[first:end], values[first:end]
+            if first:
+                insort(self._changed, _Record(keys[first], *part), key=_start)
+            else:
+                record.stop, record.size, record.keys, record.values = part
+
+    def _flush(self, count: int, *, syncs: bool = False) -> None:
+        """Write the first changed records to the file."""
+        bodies = ((record.start, _encode(record)) for record in self._changed[:count])
+        records = [(start, xxh3_64_digest(body, self._number) + body) for start, body in bodies]
+        with self._file.lock:
+            self._file.write(self._number, records, self._removed, syncs=syncs)
+            self._recent, self._changed, self._removed, self._buffered = (), self._changed[count:], [], 0
+
+
+class RowsView(NamedTuple):
+    """The rows of a table at one moment."""
+
+    file: FileView
+    number: int
+    totals: Totals
+    changed: Mapping[bytes, _Record]
+
+    def batches(self) -> Iterator[Batch]:
+        """Yield all rows, in batches that depend on the rows alone. May run in any thread.
+
+        Raises:
+            LocalFailure: the file is damaged. An outdated record is intact in itself, and shows only at the end.
+        """
+        keys, values, size, totals = list[bytes](), list[bytes](), 0, Totals()
+        for record in self._records():
+            keys += record.keys
+            values += record.values
+            if (size := size + record.size) <= _BATCH_BYTES and record.stop != END:
+                continue
+            cuts = list(_cuts(keys, values, _BATCH_BYTES))
+            rest, _, size = (len(keys), 0, 0) if record.stop == END else cuts.pop()
+            for first, end, _ in cuts:
+                totals = totals.with_batch(*(batch := (keys[first:end], values[first:end])))
+                yield batch
+            del keys[:rest], values[:rest]
+        if totals != self.totals:
+            raise self.file.file.fail("it has other rows than were written")
+
+    def _records(self) -> Iterator[_Record]:
+        start, ahead, file = FIRST, dict[bytes, _Record](), self.file.file
+        while start != END:
+            if start not in self.changed and start not in ahead:
+                records = (_checked(file, self.number, body) for body in self.file.read(self.number, start))
+                ahead = {record.start: record for record in records}
+            if (record := self.changed.get(start) or ahead.get(start)) is None:
+                raise file.fail("a record is missing")
+            yield record
+            start = record.stop
+
+
+def _checked(file: RowFile, number: int, body: object) -> _Record:
+    if type(body) is not bytes or xxh3_64_digest(content := body[8:], number) != body[:8]:
+        raise file.fail("a record is missing or damaged")
+    return _decode(content)
+
+
+def _cuts(keys: list[bytes], values: list[bytes], size: int) -> Iterator[tuple[int, int, int]]:
+    """Yield the first index, end and size of runs of rows that have at most `size` bytes, or one row."""
+    offsets = [0, *accumulate(map(add, map(add, map(len, keys), map(len, values)), repeat(_ROW_BYTES)))]
+    first = 0
+    while first < len(keys):
+        end = max(first + 1, bisect_right(offsets, offsets[first] + size) - 1)
+        yield first, end, offsets[end] - offsets[first]
+        first = end

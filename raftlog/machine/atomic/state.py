@@ -1,0 +1,199 @@
+"""`AtomicState`: the snapshots and migrations of an atomic class.
+
+Without tables, a snapshot is that of any class with annotated attributes. With tables, its chunks are:
+
+    head         `MAGIC`, then MessagePack [format, [[name, signature, [rows, bytes, digest]], ...]]
+    attributes   the MessagePack map of the other attributes
+    rows         for each table in turn, any number of MessagePack [[key, ...], [value, ...]]
+
+Equal states give equal chunks, whatever their files look like.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
+from types import GenericAlias
+from typing import Any, Final, NamedTuple, get_args
+
+import msgspec
+
+from raftlog.machine.atomic.rows import Batch, RowsView, Totals
+from raftlog.machine.atomic.store import STORE, Store, store_of
+from raftlog.machine.atomic.transaction import Mode, TableType
+from raftlog.machine.atomic.value_codec import ValueCodec
+from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
+from raftlog.machine.saving.plain_data import Encoded
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.values.codec import Mismatch
+from raftlog.machine.values.type_tree import UnsupportedType, is_table
+
+MAGIC: Final = b"\xc1tables"
+"""No MessagePack value begins with this byte, so a class without tables cannot misread the snapshot."""
+FORMAT: Final = 1
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+_decode_attributes = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
+
+
+class TableHead(NamedTuple):
+    name: str
+    signature: int
+    totals: Totals
+
+
+class Saved(NamedTuple):
+    """The content of a snapshot. Each table's batches can be read only until the next table is taken."""
+
+    attributes: Mapping[str, msgspec.Raw]
+    tables: Iterator[tuple[TableHead, Iterator[Batch]]]
+
+
+def read_saved(chunks: Iterable[bytes]) -> Saved:
+    """Parse the chunks of a class with annotated attributes, with or without tables. Raises ValueError."""
+    chunks = iter(chunks)
+    if not (first := next(chunks, b"")).startswith(MAGIC):
+        return Saved(_decode_attributes(b"".join(chain((first,), chunks))), iter(()))
+    format, heads = msgspec.msgpack.decode(first[len(MAGIC) :], type=tuple[int, msgspec.Raw])
+    if format != FORMAT:
+        raise ValueError(f"the tables have format {format}, and this release reads {FORMAT}: upgrade raftlog")
+
+    def batches(rows: int) -> Iterator[Batch]:
+        while rows > 0:
+            batch = _decode_batch(next(chunks, b""))
+            rows -= len(batch[0])
+            yield batch
+
+    def tables() -> Iterator[tuple[TableHead, Iterator[Batch]]]:
+        for head in msgspec.msgpack.decode(heads, type=list[TableHead]):
+            yield head, (unread := batches(head.totals.rows))
+            for _ in unread:
+                pass
+
+    return Saved(_decode_attributes(next(chunks, b"")), tables())
+
+
+class AtomicState(ClassState):
+    """Saves the attributes of an atomic class. `names` includes the tables, and `saved_types` has them as dicts."""
+
+    def __init__(self, owner: str, hints: Mapping[str, Any]) -> None:
+        types = {name: get_args(hint) for name, hint in hints.items() if is_table(hint)}
+        self.tables: dict[str, TableType] = {}
+        for name, arguments in types.items():
+            try:
+                if not arguments:
+                    raise UnsupportedType("needs the types of its keys and values, as in Table[str, int]")
+                self.tables[name] = TableType(f"{owner}.{name}", *arguments)
+            except UnsupportedType as error:
+                raise MachineRefused(f"the table '{name}' of {owner} {error}") from None
+        super().__init__(owner, {**hints, **{name: GenericAlias(dict, each) for name, each in types.items()}})
+        self.table_names = tuple(self.tables)
+        self.live_names = self.with_sets = ()
+        self.codecs = {name: self._codec_of(name) for name in self.names if name not in self.tables}
+
+    def _codec_of(self, name: str) -> ValueCodec:
+        return ValueCodec(f"{self._owner}.{name}", self.saved_types[name], takes_none=True)
+
+    def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
+        """Return the stored attributes, and a `RowsView` of each table, without encoding or reading anything."""
+        store: Store = getattr(machine, STORE)
+        store.store_standing()
+        self._check_attributes(machine, has_more=has_more, stored=(*store.attributes, *store.tables))
+        file = store.file.view()
+        return {
+            name: store.tables[name].rows.view(file)
+            if name in self.tables
+            else Encoded(store.attributes[name])
+            for name in self.names
+        }
+
+    def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
+        """Encode a view, which is possible only once if it has a file. Raises LocalFailure if that is damaged."""
+        tables = {name: value for name, value in view.items() if isinstance(value, RowsView)}
+        attributes = super().pieces({name: value for name, value in view.items() if name not in tables})
+        if not tables:
+            yield from attributes
+            return
+        try:
+            heads = [
+                TableHead(name, self.tables[name].signature, rows.totals) for name, rows in tables.items()
+            ]
+            yield MAGIC + _encode((FORMAT, heads))
+            yield b"".join(attributes)
+            for rows in tables.values():
+                yield from map(_encode, rows.batches())
+        finally:
+            next(iter(tables.values())).file.close()
+
+    def summary(self, view: Mapping[str, Any]) -> dict[str, Any]:
+        return {
+            name: Encoded(_encode(value.totals)) if name in self.tables else value
+            for name, value in view.items()
+        }
+
+    def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
+        """Set a new instance's state from a snapshot, in which a table may still be a dict."""
+        store: Store = getattr(machine, STORE)
+        store.store_standing()
+        saved, name = read_saved(chunks), ""
+        try:
+            for name, data in saved.attributes.items():
+                if name in self.tables:
+                    rows = self._codec_of(name).decode(bytes(data))
+                    self.change(machine, getattr(machine, name)._replace, rows)
+                elif name in self.codecs:
+                    store.attributes[name] = store.encode_attribute(
+                        name, store.decode_attribute(name, bytes(data))
+                    )
+            for head, batches in saved.tables:
+                if (name := head.name) in self.codecs:
+                    raise Mismatch("the snapshot has a table")
+                if name in self.tables:
+                    store.tables[name].rows.load(self._converted(name, head.signature, batches))
+        except (msgspec.ValidationError, TypeError) as error:
+            raise msgspec.ValidationError(f"{Mismatch.at(name, error)}{MIGRATION_ADVICE}") from None
+
+    def _converted(self, name: str, signature: int, batches: Iterable[Batch]) -> Iterator[Batch]:
+        """Yield rows as this class would have written them. So an old row stores the default of a new field."""
+        table = self.tables[name]
+        if signature == table.signature and not table.values.runs_user_code:
+            yield from batches
+            return
+        for keys, values in batches:
+            try:
+                if (
+                    signature != table.signature
+                    and [*map(table.keys.pack, map(table.keys.unpack, keys))] != keys
+                ):
+                    raise ValueError("a stored key would change")
+            except ValueError as error:
+                raise Mismatch(str(error)) from None
+            yield keys, [table.values.to_store(table.values.decode(data), data) for data in values]
+
+    def change(self, machine: object, work: Callable[..., object], *args: object, old: object = None) -> None:
+        store: Store = getattr(machine, STORE)
+
+        def run() -> None:
+            if (source := store_of(old)) is not None:
+                store.transaction.predecessor = source.transaction
+            work(*args)
+
+        store.run(machine, Mode.BULK, run)
+
+    def copy_from(self, machine: object, before: ClassState, old: object) -> None:
+        store: Store = getattr(machine, STORE)
+        names = self._same_typed(before)
+        tables = [name for name in names if name in self.tables and name in before.table_names]
+        self.restore(machine, before.encode_attributes(old, [name for name in names if name not in tables]))
+        for name in tables:
+            rows: RowsView = before.view(old)[name]
+            store.tables[name].rows.load(rows.batches())
+            rows.file.close()
+
+    def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
+        view = self.view(machine)
+        for name in self.tables.keys() & names:
+            view[name] = Encoded(self._codec_of(name).encode(dict(getattr(machine, name).items())))
+        return self.pieces({name: view[name] for name in names})
+
+    def difference(self, original: object, restored: object) -> str | None:
+        return None  # the state is nothing but its bytes

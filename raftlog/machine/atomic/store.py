@@ -1,0 +1,167 @@
+"""`Store`: the encoded state of one instance of an atomic class, and the transaction that is running on it."""
+
+import copy
+import sys
+from collections.abc import Callable, Mapping
+from types import FrameType, SimpleNamespace
+from typing import Any, Final, TypeVar
+
+from raftlog.machine.atomic.row_file import RowFile
+from raftlog.machine.atomic.rows import Rows
+from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
+from raftlog.machine.atomic.value_codec import ValueCodec
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.attributes import as_plain_container, fill_container, is_cached
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.machine.values.ordered_sets import order_attributes
+
+R = TypeVar("R")
+STORE: Final = "_raftlog_store"
+"""The attribute of a state machine that holds its store."""
+
+
+class Store:
+    """Tables and attributes as bytes.
+
+    Code outside any call, such as `__init__` or a unit test, uses a standing transaction, which is stored before the
+    next call or capture. Other threads may read only `attributes`, the totals of the tables and `file.failure`.
+
+    Invariant: no object outlives its call, so a replica that has restored a snapshot has exactly the same state.
+    """
+
+    def __init__(self, codecs: Mapping[str, ValueCodec], tables: Mapping[str, TableType]) -> None:
+        self.file = RowFile()
+        self.tables = {
+            name: StoredTable(kind, Rows(self.file, number))
+            for number, (name, kind) in enumerate(tables.items())
+        }
+        self.attributes: dict[str, bytes] = {}
+        self.transaction = self._standing = Transaction(Mode.BULK)
+        self._codecs = codecs
+        self._containers: dict[str, Any] = {}
+        """An empty copy of each special container that `__init__` has assigned, such as a `defaultdict`."""
+
+    def run(self, machine: object, mode: Mode, work: Callable[..., R], *args: Any) -> R:
+        """Run `work` as one transaction, which is stored if `work` returns and the mode allows that.
+
+        Raises:
+            TypeError, TableLimitExceeded: a value cannot be stored, so nothing was.
+            LocalFailure: the file has failed, now or earlier.
+        """
+        if self._standing:
+            self.store_standing()
+        attributes = vars(machine)
+        known = len(attributes)
+        self.transaction = transaction = Transaction(mode)
+        try:
+            result = work(*args)
+            if transaction.mode is Mode.COMMAND or transaction.mode is Mode.BULK:
+                if len(attributes) > known:
+                    _reject_new_attributes(machine, known)
+                self._store(transaction)
+            return result
+        finally:
+            if (
+                self.transaction is transaction
+            ):  # otherwise this query was abandoned, and another call may be running
+                self.transaction = self._standing
+                while len(attributes) > known:
+                    attributes.popitem()
+            if self.file.failure:  # the user's code may have caught the exception
+                raise LocalFailure(self.file.failure)
+
+    def roll_back(self) -> None:
+        """Let the running call store nothing."""
+        self.transaction.mode = Mode.QUERY
+
+    def is_in_call(self) -> bool:
+        """Return whether the caller runs within a call, and so belongs to that call's transaction."""
+        if self.transaction.mode is not Mode.QUERY:
+            return self.transaction is not self._standing
+        # An interrupted or abandoned query may have left its transaction behind.
+        frame: FrameType | None = sys._getframe()
+        while frame is not None:
+            if frame.f_code is Store.run.__code__ and frame.f_locals["self"] is self:
+                return True
+            frame = frame.f_back
+        return False
+
+    def store_standing(self) -> None:
+        """Store what was changed outside any call. Raises MachineRefused if a value cannot be stored."""
+        if not (standing := self._standing):
+            return
+        self._standing = Transaction(Mode.BULK)
+        if self.transaction is standing:
+            self.transaction = self._standing
+        owners: dict[int, str] = {}
+        for name, value in standing.attributes.items():
+            if type(value).__hash__ is None and (first := owners.setdefault(id(value), name)) != name:
+                raise MachineRefused(
+                    f"{self._codecs[name].place} is the same object as {first}, but an atomic class stores each "
+                    "attribute by itself: keep one of them, and make the other a property"
+                )
+        try:
+            self._store(standing)
+        except TypeError as error:
+            raise MachineRefused(str(error)) from None
+
+    def get_attribute(self, name: str) -> Any:
+        values = self.transaction.attributes
+        if (value := values.get(name, ABSENT)) is not ABSENT:
+            return value
+        if (data := self.attributes.get(name)) is None:
+            raise AttributeError(f"{self._codecs[name].place} is not set yet: set it in __init__")
+        value = self.decode_attribute(name, data)
+        return value if self._codecs[name].is_immutable else values.setdefault(name, value)
+
+    def set_attribute(self, name: str, value: Any) -> None:
+        if self.transaction is self._standing and as_plain_container(value) is not value:
+            (empty := copy.copy(value)).clear()
+            order_attributes(SimpleNamespace(empty=empty), ["empty"])
+            self._containers[name] = empty
+        self.transaction.attributes[name] = value
+
+    def decode_attribute(self, name: str, data: bytes) -> Any:
+        value = self._codecs[name].decode(data)
+        return fill_container(copy.copy(self._containers[name]), value) if name in self._containers else value
+
+    def encode_attribute(self, name: str, value: Any) -> bytes:
+        """Return the bytes to store for an attribute. Raises TypeError."""
+        codec, stored = self._codecs[name], self.attributes.get(name)
+        if type(value) in SCALAR_TYPES:
+            return codec.to_store(value, stored)
+        plain, container = as_plain_container(value), self._containers.get(name)
+        if (plain is not value and container is None and hasattr(value, "__missing__")) or (
+            getattr(value, "maxlen", None) != getattr(container, "maxlen", None)
+        ):
+            raise TypeError(
+                f"{codec.place} would come back as the container that __init__ has created, and not as this "
+                f"{type(value).__name__}: create the right container there, and change it in place"
+            )
+        data = codec.to_store(plain, stored)
+        if container is None or data is stored:
+            return data
+        return codec.encode(as_plain_container(self.decode_attribute(name, data)))  # the container may sort
+
+    def _store(self, transaction: Transaction) -> None:
+        values = transaction.attributes
+        encoded = (
+            {name: self.encode_attribute(name, values[name]) for name in tuple(values)} if values else values
+        )
+        transaction.store_rows()
+        self.attributes.update(encoded)
+
+
+def store_of(machine: object) -> Store | None:
+    """Return the store of a state machine, or None if its class is not atomic."""
+    return getattr(machine, STORE, None)
+
+
+def _reject_new_attributes(machine: object, known: int) -> None:
+    for name in list(vars(machine))[known:]:
+        if not is_cached(machine, name):
+            raise TypeError(
+                f"{type(machine).__name__}.{name} is set but not annotated in the class body, so it cannot be stored: "
+                "annotate it there, and give it an initial value"
+            )

@@ -1,0 +1,225 @@
+"""`Table`: a typed, ordered mapping on disk."""
+
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from functools import cached_property
+from itertools import islice
+from typing import Any, Generic, Self, TypeVar, get_args, overload
+
+from raftlog.machine.atomic.key_codec import END, FIRST
+from raftlog.machine.atomic.limits import MAX_KEY_BYTES, TableLimitExceeded
+from raftlog.machine.atomic.store import Store
+from raftlog.machine.atomic.transaction import ABSENT, StoredTable, TableType, scan
+
+K = TypeVar("K")
+V = TypeVar("V")
+Parts = TypeVar("Parts", bound=tuple[object, ...])
+_SHOWN_ROWS = 5
+
+
+class Table(Generic[K, V], MutableMapping[K, V]):
+    """A mapping that is sorted by key and kept on disk, so that it may be larger than memory.
+
+    Annotate a table in the body of a `Machine`, and use it like a dict. It starts empty. A class with a table is
+    atomic: a command that raises changes nothing (`raftlog docs tables`).
+
+    - Keys are `str`, `bytes`, `int`, `bool`, `UUID`, `date`, `datetime`, enums, or tuples of these. Values may have
+      every type that an attribute may have.
+    - You may change a value in place. Within a call, a key has one object. Afterwards that object is a mere copy.
+    - You may change a table during a loop, which visits the keys that existed at its start and still exist.
+    - A key may have 4 KiB, a row 16 MiB, and the changes of a command 64 MiB (`TableLimitExceeded`).
+
+    Example:
+        class Shop(Machine):
+            orders: Table[str, Order]
+
+            @command
+            def pay(self, id: str) -> None:
+                self.orders[id].paid = True
+    """
+
+    _is_raftlog_table = True
+
+    def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] = (), /) -> None:
+        """Create rows to assign to an attribute. For a table by itself, name its types: `Table[str, int]()`."""
+        self._initial: dict[K, V] | None = dict(rows)
+
+    @classmethod
+    def _of(cls, store: Store, name: str) -> Self:
+        table = cls()
+        table._initial, table._parts = None, (store, store.tables[name])
+        return table
+
+    @cached_property
+    def _parts(self) -> tuple[Store, StoredTable]:
+        if not (types := get_args(getattr(self, "__orig_class__", None))):
+            raise TypeError(
+                "this table has no types: annotate it in a Machine, or create it as Table[str, int]()"
+            )
+        store = Store({}, {"": TableType("Table", *types)})
+        self._of(store, "").update(self._initial or {})
+        self._initial = None
+        return store, store.tables[""]
+
+    def __getitem__(self, key: K) -> V:
+        store, table = self._parts
+        try:
+            packed = table.type.keys.pack(key)
+        except TypeError:
+            hash(key)  # like a dict, reject a list, and find no key of another type
+            raise KeyError(key) from None
+        value: V = store.transaction.get(table, packed)
+        if value is ABSENT:
+            raise KeyError(key)
+        return value
+
+    def __contains__(self, key: object) -> bool:
+        store, table = self._parts
+        try:
+            packed = table.type.keys.pack(key)
+        except TypeError:
+            hash(key)
+            return False
+        return store.transaction.has(table, packed)
+
+    def __setitem__(self, key: K, value: V) -> None:
+        store, table = self._parts
+        packed = table.type.keys.pack(key)
+        if (size := len(packed) - 1) > MAX_KEY_BYTES:
+            raise TableLimitExceeded(table.type.place, "key", size, MAX_KEY_BYTES)
+        store.transaction.set(table, packed, value)
+
+    def __delitem__(self, key: K) -> None:
+        if key not in self:
+            raise KeyError(key)
+        self[key] = ABSENT
+
+    def __len__(self) -> int:
+        store, table = self._parts
+        return store.transaction.count(table)
+
+    def __iter__(self) -> Iterator[K]:
+        return self._keys(reverse=False)
+
+    def __reversed__(self) -> Iterator[K]:
+        return self._keys(reverse=True)
+
+    def __ior__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]]) -> Self:
+        self.update(rows)
+        return self
+
+    def __repr__(self) -> str:
+        rows = self if self._initial is None else self._initial
+        shown = [f"{key!r}: {value!r}" for key, value in islice(rows.items(), _SHOWN_ROWS)]
+        more = [f"and {len(rows) - len(shown):,} more"] * (len(rows) > len(shown))
+        return f"Table({{{', '.join(shown + more)}}})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Copy and pickle the rows as a dict. A copy must not write to the state."""
+        return dict, (list((self if self._initial is None else self._initial).items()),)
+
+    @overload
+    def range(
+        self: "Table[Parts, V]",
+        start: tuple[object, ...] | None = None,
+        stop: tuple[object, ...] | None = None,
+        *,
+        prefix: tuple[object, ...] | None = None,
+        reverse: bool = False,
+    ) -> Iterator[tuple[Parts, V]]: ...
+    @overload
+    def range(
+        self, start: K | None = None, stop: K | None = None, *, prefix: K | None = None, reverse: bool = False
+    ) -> Iterator[tuple[K, V]]: ...
+    def range(
+        self, start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False
+    ) -> Iterator[tuple[Any, V]]:
+        """Iterate over the pairs of key and value with `start <= key < stop`, reading them only as you go.
+
+        `prefix` keeps the keys that begin with a string, with bytes, or with the first parts of a tuple. `start` and
+        `stop` may be such parts too. `reverse` yields the same rows, from the greatest key down.
+
+        Example:
+            newest = list(islice(self.messages.range(prefix=(room,), reverse=True), 20))
+        """
+        store, table = self._parts
+        keys = table.type.keys
+        low, high = (FIRST, END) if prefix is None else keys.prefix_range(prefix)
+        low = low if start is None else max(low, keys.pack_bound(start))
+        high = high if stop is None else min(high, keys.pack_bound(stop))
+        return (
+            (keys.unpack(key), store.transaction.get(table, key, stored))
+            for key, stored in self._scan(low, high, reverse=reverse)
+        )
+
+    def keys(self) -> "_Keys[K]":
+        return _Keys(self)
+
+    def items(self) -> "_Items[K, V]":
+        return _Items(self)
+
+    def values(self) -> "_Values[V]":
+        return _Values(self)
+
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the row with the greatest key. Raises KeyError if the table is empty."""
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError("the table is empty")
+
+    def clear(self) -> None:
+        """Remove all rows. Each row counts towards the limit for a command's changes."""
+        store, table = self._parts
+        for key, _ in self._scan(FIRST, END, reverse=False):
+            store.transaction.set(table, key, ABSENT)
+
+    def _replace(self, rows: object) -> None:
+        """Replace all rows, for an assignment to the attribute."""
+        if rows is self:
+            return
+        store, table = self._parts
+        if isinstance(rows, Table):
+            if rows._initial is not None:
+                rows = rows._initial
+            elif rows._parts[0] is store:  # in `a, b = b, a`, the second table would get its own rows back
+                raise TypeError(
+                    f"{table.type.place} cannot become another table: assign dict(...), or use update"
+                )
+        if not isinstance(rows, Mapping):
+            raise TypeError(f"{table.type.place} is a table: assign a mapping, not a {type(rows).__name__}")
+        self.clear()
+        self.update(rows.items())
+
+    def _keys(self, *, reverse: bool) -> Iterator[K]:
+        unpack = self._parts[1].type.keys.unpack
+        return (unpack(key) for key, _ in self._scan(FIRST, END, reverse=reverse))
+
+    def _scan(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
+        store, table = self._parts
+        return scan(lambda: store.transaction, table, start, stop, reverse=reverse)
+
+
+class _Keys(KeysView[K]):
+    _mapping: Table[K, Any]
+
+    def __reversed__(self) -> Iterator[K]:
+        return reversed(self._mapping)
+
+
+class _Items(ItemsView[K, V]):
+    _mapping: Table[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping.range()
+
+    def __reversed__(self) -> Iterator[tuple[K, V]]:
+        return self._mapping.range(reverse=True)
+
+
+class _Values(ValuesView[V]):
+    _mapping: Table[Any, V]
+
+    def __iter__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping.range())
+
+    def __reversed__(self) -> Iterator[V]:
+        return (value for _, value in self._mapping.range(reverse=True))

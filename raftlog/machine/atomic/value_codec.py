@@ -1,0 +1,156 @@
+"""`ValueCodec`: encodes a row or an attribute of an atomic class, and rejects a value that would not come back."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+from msgspec import inspect as shapes
+
+from raftlog.machine.saving.attributes import stored_type
+from raftlog.machine.saving.plain_data import is_immutable
+from raftlog.machine.serialization import has_post_init, has_private_fields
+from raftlog.machine.values.codec import STATE, codec_of, own_decoder
+from raftlog.machine.values.nodes import children, classes_of, has_node, unwrapped, walk_type
+from raftlog.machine.values.type_tree import is_native, type_tree
+
+NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
+_NIL: Final = msgspec.msgpack.encode(None)
+_Check = Callable[[Any], None]
+
+
+class ValueCodec:
+    """The encoding of one type, which is that of snapshots.
+
+    Invariant: stored bytes decode, and encode to the same bytes again. So reading a value never changes it.
+    """
+
+    encode: Callable[[Any], bytes]
+    decode: Callable[[bytes], Any]
+
+    def __init__(self, place: str, hint: Any, *, takes_none: bool = False) -> None:
+        """Build the codec for the values at `place`, such as `Shop.orders[...]`. Raises UnsupportedType."""
+        self.place = place
+        tree, own_decode = type_tree(hint), own_decoder(hint, STATE)
+        self.is_immutable = is_immutable(tree)
+        self.runs_user_code = has_post_init(hint) or any(
+            field.validator
+            for node in walk_type(tree)
+            for field in getattr(getattr(node, "cls", None), "__attrs_attrs__", ())
+        )
+        """Whether decoding depends on more than the types."""
+        self._check_attributes = _attribute_check(tree)
+        # msgspec alone would drop time zones and private fields.
+        has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
+        is_plain = is_native(hint) and not has_times and not has_private_fields(hint)
+        self.encode = msgspec.msgpack.Encoder().encode if is_plain else codec_of(tree, STATE).encode
+        decode = own_decode or _with_fallback(
+            msgspec.msgpack.Decoder(stored_type(hint)).decode, codec_of(tree, STATE).decode
+        )
+        self.decode = (lambda data: None if data == _NIL else decode(data)) if takes_none else decode
+
+    def to_store(self, value: Any, stored: bytes | None = None) -> bytes:
+        """Return the bytes to store for a value, which are `stored` itself if the value is unchanged.
+
+        Raises:
+            TypeError: the value does not fit its annotation, or would come back changed.
+        """
+        try:
+            if self._check_attributes is not None:
+                self._check_attributes(value)
+            data = self.encode(value)
+            if stored is not None and data == stored:
+                return stored
+            if (again := self.encode(restored := self.decode(data))) == data:
+                return data
+            # Decoding may normalize a value without changing it, as from 1 to 1.0.
+            if (restored == value or _is_same_data(data, again)) and self.encode(self.decode(again)) == again:
+                return again
+        except NO_ENCODING as error:
+            raise TypeError(f"{self.place} cannot hold {value!r:.200}: {error}") from None
+        remedy = (
+            "let __post_init__ leave a finished object as it is, and compute derived values in properties"
+            if self.runs_user_code
+            else "store a complete value of the annotated type, or annotate a union"
+        )
+        raise TypeError(
+            f"{self.place} cannot hold {value!r:.200}, which would come back as {restored!r:.200}: {remedy}"
+        )
+
+
+def describe_type(node: shapes.Type) -> str:
+    """Return a text that changes whenever a change of a type could change what its stored bytes decode to."""
+    node = unwrapped(node)
+    settings = [getattr(node, name) for name in node.__struct_fields__]
+    details: list[object] = [each if isinstance(each, str | int | float) else None for each in settings]
+    details += [(field.name, field.encode_name, field.required) for field in getattr(node, "fields", ())]
+    details += [(field.name, describe_type(field.type)) for field in getattr(node, "private", ())]
+    details += getattr(node, "values", ())
+    if (extra := getattr(node, "extra", None)) is not None:
+        details.append(describe_type(extra))
+    if isinstance(node, shapes.EnumType):
+        details += [(member.name, member.value) for member in node.cls]
+    if isinstance(node, shapes.StructType) and classes_of(node)[0].__struct_config__.omit_defaults:  # type: ignore[attr-defined]
+        details += [field.default for field in node.fields if field.default is not msgspec.NODEFAULT]
+    names = [cls.__name__ for cls in classes_of(node)]
+    return f"{type(node).__name__}{names}{details}({', '.join(map(describe_type, children(node)))})"
+
+
+def _with_fallback(fast: Callable[[bytes], Any], complete: Callable[[bytes], Any]) -> Callable[[bytes], Any]:
+    def decode(data: bytes) -> Any:
+        try:
+            return fast(data)
+        except msgspec.ValidationError:  # such as a named time zone, or a default that its annotation forbids
+            return complete(data)
+
+    return decode
+
+
+def _is_same_data(first: bytes, second: bytes) -> bool:
+    with suppress(*NO_ENCODING):
+        return bool(msgspec.msgpack.decode(first) == msgspec.msgpack.decode(second))
+    return False
+
+
+def _attribute_check(node: shapes.Type) -> _Check | None:
+    """Return a function that raises if a dataclass in a value has an undeclared attribute, or None if none can."""
+    node = unwrapped(node)
+    inner = [_attribute_check(child) for child in children(node)]
+    if isinstance(node, shapes.DataclassType | shapes.StructType):
+        return _object_check(node, inner)
+    if not (checks := [check for check in inner if check is not None]):
+        return None
+
+    def check_items(value: Any) -> None:
+        if isinstance(node, shapes.UnionType):
+            value = (value,)
+        if isinstance(value, Mapping | list | tuple):
+            for item in value.values() if isinstance(value, Mapping) else value:
+                for check in checks:
+                    check(item)
+
+    return check_items
+
+
+def _object_check(
+    node: shapes.DataclassType | shapes.StructType, inner: list[_Check | None]
+) -> _Check | None:
+    cls, names = classes_of(node)[0], frozenset(field.name for field in node.fields)
+    nested = [
+        (field.name, check) for field, check in zip(node.fields, inner, strict=True) if check is not None
+    ]
+    # A hook sets its further attributes again at each fetch, and the codec of models has its own check.
+    has_hook = hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
+    takes_any_name = type(node) is shapes.DataclassType and bool(cls.__dictoffset__) and not has_hook
+
+    def check_object(value: Any) -> None:
+        if not isinstance(value, cls):
+            return
+        if takes_any_name and type(value) is cls and not names.issuperset(vars(value)):
+            for name in vars(value):
+                if name not in names and not hasattr(cls, name) and not name.startswith("__"):
+                    raise TypeError(f"{cls.__name__} has no field {name!r}: annotate it, or correct the name")
+        for name, check in nested:
+            check(getattr(value, name, None))
+
+    return check_object if takes_any_name or nested else None

@@ -1,0 +1,211 @@
+"""Makes a class atomic: its attributes become descriptors over a `Store`, and each way into it a transaction."""
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import cached_property, wraps
+from pathlib import Path
+from typing import Any, Final
+
+from raftlog.machine import inheritance
+from raftlog.machine.atomic.limits import TableLimitExceeded
+from raftlog.machine.atomic.state import AtomicState
+from raftlog.machine.atomic.store import STORE, Store, store_of
+from raftlog.machine.atomic.table import Table
+from raftlog.machine.atomic.transaction import ABSENT, Mode
+from raftlog.machine.errors import encode_error
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.method import Method, QueryMethod
+from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.saving.attributes import StoredAttribute
+from raftlog.machine.saving.strategy import SNAPSHOT_METHODS
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_machine import Context
+
+_HOOKS: Final = (*inheritance.HOOKS, "release_session_bindings", "adopt_shard_numbers")
+_REBUILD_RETRY: Final = 200_000
+"""Microseconds after which a client may repeat a query that has met a damaged file."""
+_OK: Final = Kind.OK
+_COMMAND: Final = Mode.COMMAND
+
+
+def make_atomic(
+    cls: Any, root: type, hints: Mapping[str, Any], methods: Iterable[Method[..., ..., Any]]
+) -> AtomicState:
+    """Change a subclass of `root`, which is `Machine`, and return its serializer. Raises MachineRefused."""
+    if saving := inheritance.saving_classes(cls, root, SNAPSHOT_METHODS):
+        raise MachineRefused(
+            f"{cls.__name__} can have neither a Table nor atomic=True, because {saving[0].__name__} saves its own "
+            "state, which could not be rolled back: keep all state in annotated attributes of a plain Machine"
+        )
+    state = AtomicState(cls.__name__, hints)
+    if any(isinstance(vars(cls).get(name), dataclasses.Field) for name in state.names):
+        _add_descriptors_later(cls, state)
+    else:
+        _add_descriptors(cls, state)
+    setattr(cls, STORE, creator := _StoreCreator(_create_store))
+    creator.__set_name__(cls, STORE)
+    for method in methods:
+        is_query = isinstance(method, QueryMethod)
+        method.direct = _as_call(method.function, Mode.QUERY if is_query else Mode.COMMAND)
+        if state.tables and not is_query:
+            method.add_error(TableLimitExceeded)
+    _wrap(cls, "apply", _as_apply)
+    _wrap(cls, "query", _as_query)
+    for name in _HOOKS:
+        if inspect.isfunction(hook := getattr(cls, name, None)) and hook is not getattr(root, name, None):
+            _wrap(cls, name, lambda hook: _as_call(hook, Mode.COMMAND))
+    cls.migrate_in_transaction, cls.__reduce__ = _migrate_in_transaction, _reduce
+    if state.tables:
+        cls.use_scratch_folder, cls.remove_scratch_files = _use_scratch_folder, _remove_scratch_files
+    return state
+
+
+class _StoreCreator(cached_property[Store]):
+    """A class of its own, because `StateCaches` limits a plain `cached_property` to one command."""
+
+
+def _create_store(machine: Any) -> Store:
+    state: AtomicState = machine._state
+    store = Store(state.codecs, state.tables)
+    vars(machine).update({name: Table._of(store, name) for name in state.tables})
+    for name in state.codecs:
+        if (default := getattr(type(machine), name, ABSENT)) is not ABSENT:
+            store.set_attribute(name, default)
+    return store
+
+
+class _Attribute(StoredAttribute):
+    def __init__(self, name: str, default: object) -> None:
+        self._name = name
+        self._default = default
+
+    def __get__(self, machine: Any, owner: type) -> Any:
+        if machine is not None:
+            return machine._raftlog_store.get_attribute(self._name)
+        if self._default is ABSENT:
+            raise AttributeError(f"{owner.__name__}.{self._name} has no default")
+        return self._default
+
+    def __set__(self, machine: Any, value: object) -> None:
+        machine._raftlog_store.set_attribute(self._name, value)
+
+
+class _TableAttribute(_Attribute):
+    def __get__(self, machine: Any, owner: type) -> Any:
+        if machine is None:
+            return super().__get__(None, owner)
+        return machine._raftlog_store and machine.__dict__[self._name]
+
+    def __set__(self, machine: Any, value: object) -> None:
+        self.__get__(machine, type(machine))._replace(value)
+
+
+def _add_descriptors(cls: type, state: AtomicState) -> None:
+    for name in state.names:
+        default = getattr(cls, name, ABSENT)
+        if isinstance(default, dataclasses.Field) or inspect.ismemberdescriptor(default):
+            default = ABSENT
+        setattr(cls, name, (_TableAttribute if name in state.tables else _Attribute)(name, default))
+
+
+def _add_descriptors_later(cls: Any, state: AtomicState) -> None:
+    """Wait for the first instance, because `@dataclass` has yet to replace the `field(...)` defaults."""
+    new = cls.__new__
+
+    def add_and_create(kind: type, *args: object, **kwargs: object) -> object:
+        if not isinstance(vars(cls).get(state.names[0]), _Attribute):
+            _add_descriptors(cls, state)
+        return new(kind)
+
+    cls.__new__ = staticmethod(add_and_create)
+
+
+def _wrap(cls: type, name: str, wrap: Callable[[Any], Any]) -> None:
+    function = getattr(cls, name)
+    if inheritance.as_written(function) is function:
+        wrapper = wraps(function)(wrap(function))
+        wrapper._as_written = function
+        setattr(cls, name, wrapper)
+
+
+def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
+    def attempt(self: Any, command: bytes, context: Context) -> Result:
+        result = apply(self, command, context)
+        if result.kind is not _OK:
+            self._raftlog_store.roll_back()
+            context.begin_again()
+        return result
+
+    def atomic_apply(self: Any, command: bytes, context: Context) -> Result:
+        store: Store = self._raftlog_store
+        try:
+            if store.transaction.mode is _COMMAND:  # a subclass has overridden `apply`
+                return apply(self, command, context)
+            return store.run(self, _COMMAND, attempt, self, command, context)
+        except TableLimitExceeded as error:
+            context.begin_again()
+            return Result(Kind.ERROR, encode_error(error, context.level))
+        except BaseException:
+            context.begin_again()
+            raise
+
+    return atomic_apply
+
+
+def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
+    def atomic_query(self: Any, body: bytes) -> Result:
+        store: Store = self._raftlog_store
+        try:
+            return query(self, body) if store.is_in_call() else store.run(self, Mode.QUERY, query, self, body)
+        except LocalFailure as failure:
+            return refusal(
+                Kind.FAILED, f"{failure}: try again, or ask another node", retry_after=_REBUILD_RETRY
+            )
+
+    return atomic_query
+
+
+def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
+    """Wrap a hook, or a method for direct calls. The method may also belong to a base class that is not atomic."""
+
+    @wraps(function)
+    def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if (store := store_of(self)) is None or store.is_in_call():
+            return function(self, *args, **kwargs)
+        # Several sessions may end in one command, and a unit test may reuse its context.
+        rollbacks = [each._savepoint() for each in (*args, *kwargs.values()) if isinstance(each, Context)]
+        try:
+            return store.run(self, mode, lambda: function(self, *args, **kwargs))
+        except BaseException:
+            for roll_back in rollbacks:
+                roll_back()
+            raise
+
+    for name in ("cache_clear", "cache_info"):
+        with suppress(AttributeError):
+            setattr(call, name, getattr(function, name))
+    return call
+
+
+def _migrate_in_transaction(self: Any, migrate: Callable[[], None]) -> None:
+    self._raftlog_store.run(self, Mode.PREDECESSOR, migrate)
+
+
+def _use_scratch_folder(self: Any, folder: Path) -> None:
+    self._raftlog_store.file.use_folder(folder)
+
+
+def _remove_scratch_files(self: Any) -> None:
+    self._raftlog_store.file.close()
+
+
+def _reduce(self: Any) -> tuple[Any, ...]:
+    return _restored, (type(self), list(self.write(self.capture())))
+
+
+def _restored(cls: Any, chunks: list[bytes]) -> object:
+    machine = cls()
+    machine.restore(chunks, cls.version)
+    return machine

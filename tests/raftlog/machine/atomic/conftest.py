@@ -1,0 +1,14 @@
+"""Sizes under which small tables behave like large ones."""
+
+import pytest
+
+from raftlog.machine.atomic import rows, transaction
+
+
+@pytest.fixture(autouse=True)
+def _small_buffers(monkeypatch):
+    """Let a few dozen rows reach the file, and make calls forget rows."""
+    monkeypatch.setattr(rows, "RECORD_BYTES", 200)
+    monkeypatch.setattr(rows, "BUFFER_BYTES", 600)
+    monkeypatch.setattr(rows, "_BATCH_BYTES", 700)
+    monkeypatch.setattr(transaction, "SWEEP_BYTES", 1000)
