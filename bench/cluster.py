@@ -2,6 +2,7 @@
 
 import asyncio
 import pathlib
+import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -74,6 +75,13 @@ class RaftlogNodes(ProcessGroup):
     def restart(self, address: str) -> None:
         """Restart a node that was killed or stopped."""
         self._start(self._names[address], address)
+
+    def wipe(self, address: str) -> None:
+        """Kill a node, delete its data, and start an empty node in its place."""
+        self.kill_node(address)
+        shutil.rmtree(self._directory / (name := self._names[address]))
+        other = next(each for each in self.addresses if each != address)
+        self._start(name, address, "--join", other, "--replace", address)
 
     def join(self) -> str:
         """Start a new node that joins the cluster, and return its address."""

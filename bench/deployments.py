@@ -5,9 +5,10 @@ import pathlib
 import runpy
 import statistics
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from datetime import datetime
+from functools import partial
 from typing import Any
 
 import click
@@ -35,8 +36,8 @@ from raftlog.admin.redundancy import wait_for_verdict
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.ids import META_GROUP
 
-_HERE = pathlib.Path(__file__).parent.parent
-_PATIENCE = 900.0
+HERE = pathlib.Path(__file__).parent.parent
+PATIENCE = 900.0
 _PAUSE = 0.01
 """Seconds between two writes, which leave the processors to the nodes."""
 _SETTLE_SECONDS = 1.0
@@ -91,30 +92,38 @@ class Result(msgspec.Struct, frozen=True):
 
 
 class Subject:
-    """Three nodes of one checkout that run `Rows`."""
+    """The nodes of one checkout that run `Rows`."""
 
-    def __init__(self, directory: pathlib.Path, checkout: pathlib.Path, rows: str) -> None:
-        self._module, self._rows, self._limit = directory / "rows.py", rows, _FILL_ROWS
+    def __init__(
+        self, directory: pathlib.Path, checkout: pathlib.Path, source: Callable[..., str], count: int = 3
+    ) -> None:
+        """`source(limit=...)` returns the text of the class's module."""
+        self._module, self._source, self._limit = directory / "rows.py", source, _FILL_ROWS
         self._change_code()
-        self._put: Any = runpy.run_path(str(self._module), run_name="rows")["Rows"].put
+        self.machine: Any = runpy.run_path(str(self._module), run_name="rows")["Rows"]
+        self._put = self.machine.put
         self.nodes = RaftlogNodes(
-            directory, flags=("--machine", "rows:Rows"), source=checkout, working_directory=directory
+            directory,
+            flags=("--machine", "rows:Rows"),
+            count=count,
+            source=checkout,
+            working_directory=directory,
         )
 
-    async def fill(self, entries: int) -> None:
+    async def fill(self, entries: int, start: int = 0) -> None:
         """Write the rows, and let every node take a snapshot."""
-        async with Client(self.nodes.addresses, deadline=_PATIENCE) as client, Operator() as operator:
-            for first in range(0, entries, _FILL_ROWS):
+        async with Client(self.nodes.addresses, deadline=PATIENCE) as client, Operator() as operator:
+            for first in range(start, entries, _FILL_ROWS):
                 await client.call(self._put, first, min(_FILL_ROWS, entries - first), 0)
             for address in self.nodes.addresses:
-                await take_snapshot(operator, address, META_GROUP, stall_timeout=_PATIENCE)
+                await take_snapshot(operator, address, META_GROUP, stall_timeout=PATIENCE)
 
     async def restart(self, entries: int, *, changes_code: bool) -> Wait:
         """Restart the nodes one at a time under a writer, and return the writer's longest wait."""
         if changes_code:
             self._change_code()
         log: list[str] = []
-        async with Client(self.nodes.addresses, deadline=_PATIENCE) as client, Operator() as operator:
+        async with Client(self.nodes.addresses, deadline=PATIENCE) as client, Operator() as operator:
 
             async def write(number: int) -> None:
                 await asyncio.sleep(_PAUSE)
@@ -126,7 +135,7 @@ class Subject:
                 for address in sorted(ranks, key=ranks.__getitem__):
                     log += await self._restart_node(operator, address)
                 for address in ranks:
-                    await wait_for_status(operator, address, _runs_its_code, _PATIENCE)
+                    await wait_for_status(operator, address, _runs_its_code, PATIENCE)
                 await asyncio.sleep(_SETTLE_SECONDS)
         log += (line for address in ranks for line in self.nodes.log_lines(address))
         longest = max(writers.answers, key=lambda answer: answer.waited)
@@ -135,26 +144,26 @@ class Subject:
 
     async def _restart_node(self, operator: Operator, address: str) -> list[str]:
         """Restart a node by the manual's steps, and return the log of its former process."""
-        verdict, _ = await wait_for_verdict(operator, self.nodes.addresses, [address], wait=_PATIENCE)
+        verdict, _ = await wait_for_verdict(operator, self.nodes.addresses, [address], wait=PATIENCE)
         if not verdict.may_stop:
             raise ChildFailed(str(verdict))
         await asyncio.to_thread(self.nodes.stop_node, address)
         log = self.nodes.log_lines(address)
         self.nodes.restart(address)
-        await wait_for_status(operator, address, _is_ready, _PATIENCE)
+        await wait_for_status(operator, address, is_ready, PATIENCE)
         return log
 
     def _change_code(self) -> None:
         self._limit += 1
-        self._module.write_text(_MODULE.format(row=_ROWS[self._rows], limit=self._limit))
+        self._module.write_text(self._source(limit=self._limit))
 
 
-def _is_ready(node: StatusReply) -> bool:
+def is_ready(node: StatusReply) -> bool:
     return node.serving and not node.why_not_ready
 
 
 def _runs_its_code(node: StatusReply) -> bool:
-    return _is_ready(node) and not any(map(is_standby, node.groups))
+    return is_ready(node) and not any(map(is_standby, node.groups))
 
 
 def _timeline(log: Sequence[str], began: float, ended: float) -> list[str]:
@@ -220,8 +229,12 @@ def main(
             bar.begin(f"{count:,} {kind} rows")
             with ExitStack() as stack:
                 here, there = (
-                    Subject(stack.enter_context(scratch_directory(place)), source, kind)
-                    for source in (_HERE, checkout)
+                    Subject(
+                        stack.enter_context(scratch_directory(place)),
+                        source,
+                        partial(_MODULE.format, row=_ROWS[kind]),
+                    )
+                    for source in (HERE, checkout)
                 )
                 stack.enter_context(here.nodes)
                 stack.enter_context(there.nodes)

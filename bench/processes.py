@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
 
@@ -190,6 +191,18 @@ def peak_memory(pid: int) -> int:
     """Return the peak resident memory of a process, in bytes."""
     lines = pathlib.Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM"))
+
+
+def family_use(pid: int) -> tuple[float, int]:
+    """Return the CPU seconds and the resident bytes of a process and its descendants. Ended ones count their time."""
+    seconds, resident = 0.0, 0
+    with suppress(OSError):
+        seconds = _seconds(pathlib.Path(f"/proc/{pid}/stat")) + children_cpu_seconds(pid)
+        resident = int(_first_line(f"/proc/{pid}/statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        for children in pathlib.Path(f"/proc/{pid}").glob("task/*/children"):
+            for more_seconds, more_resident in map(family_use, map(int, children.read_text().split())):
+                seconds, resident = seconds + more_seconds, resident + more_resident
+    return seconds, resident
 
 
 def host_cpu_seconds() -> tuple[float, float]:

@@ -18,11 +18,13 @@ from bench import (
     growth,
     large,
     large_cluster,
+    large_table,
     pauses,
     reads,
     shards,
     splitting,
     spreading,
+    tables,
 )
 from bench.__main__ import main
 from bench.processes import python
@@ -204,3 +206,14 @@ def test_deployments_are_measured_beside_restarts(tmp_path: Path) -> None:
         == result["deployment"][0]["seconds"] / result["restart_there"][0]["seconds"]
     )
     assert min(result["restart"][0]["seconds"], result["to_deployment"]["median"]) > 0
+
+
+@pytest.mark.accept
+def test_a_table_is_measured_beside_a_dict(tmp_path: Path) -> None:
+    result = run_for_json(tmp_path, tables.main, "--entries 20000 --rounds 1")
+    assert all(figure["ratio"]["median"] > 0 for figure in result)
+
+
+@pytest.mark.accept
+def test_a_large_table_loses_nothing(tmp_path: Path) -> None:
+    assert run_for_json(tmp_path, large_table.main, "--entries 20000")["verified_rows"] == 20000
