@@ -89,6 +89,8 @@ def has_extended_state(machine: StateMachine) -> bool:
 def live_difference(applier: Applier, view: Any) -> str | None:
     """Compare a small state with the restored copy of `view`, which was just captured. Return None if it is larger."""
     machine = applier.machine
+    if machine._state is not None and machine._state.live_names != machine._state.names:  # kept as bytes
+        return None
     if not has_extended_state(machine) and not (
         isinstance(machine, Machine) and machine._state is machine._attributes
     ):
