@@ -58,10 +58,10 @@ class CallUnknown(CallError):
 
 
 class MachineFault(CallError):
-    """The call ran and its changes remain, but there is no value to return.
+    """The call ran, but there is no value to return.
 
     Either the state machine raised an undeclared exception on every replica, or the result is too large to send.
-    The message says which.
+    The message says which. The call's changes remain, unless it raised in an atomic class or an `SqlMachine`.
     """
 
 

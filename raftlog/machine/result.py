@@ -17,7 +17,9 @@ class Kind(IntEnum):
     ERROR = 1
     """The state machine raised a declared error and changed nothing. The body is the encoded error."""
     FAULT = 2
-    """The state machine raised an undeclared exception. Its earlier changes remain, equally on all replicas.
+    """The state machine raised an undeclared exception, equally on all replicas.
+
+    The command's earlier changes remain, except in an atomic class or an `SqlMachine`, which roll back.
 
     Nodes also use this kind when a command's result is too large to send. The body is then an encoded `Refusal`.
     """

@@ -226,7 +226,8 @@ class Context:
         """Send an event to subscribers, who can filter events by a prefix of `key`.
 
         The event is sent once the command's whole entry is applied. A declared error discards the events of its
-        command. After any other exception the events remain, like the command's other changes.
+        command. After any other exception the events remain, like the command's other changes. In an atomic class
+        (`raftlog docs tables`), every exception discards all events of the command, even with `keep_on_error`.
 
         `keep_on_error` is for a base class that reports a change of its state: a subclass's command may raise a
         declared error afterwards, which does not undo that change. The option takes effect from feature level 10.
@@ -284,7 +285,8 @@ class Context:
           `version` is that of the command that set the timer.
         - The timer is removed even if its command raises. Every node logs an undeclared exception or a missing
           command with the timer's name. `raftlog skip` removes a timer whose command no node can apply.
-        - After an undeclared exception, a command's timer changes remain, except in an `SqlMachine`, which rolls back.
+        - After an undeclared exception, a command's timer changes remain. An atomic class or an `SqlMachine` instead
+          rolls them all back after any exception.
         - `session_ended` may set timers, but `migrate` cannot.
         - Delays are only as accurate as the leader's monotonic clock, and take up to a ninth longer while log time is
           ahead of the clocks. While timers are pending, an idle leader writes an entry every 1 to 60 seconds, so that
@@ -575,7 +577,7 @@ class StateMachine(ABC):
 
         Every replica calls this once per session, as part of the command that ended it: the client closed the
         session, the session expired, or the table was full. The rules of `apply` hold, but no client receives a
-        result.
+        result. An exception is logged, and the changes made before it remain, unless the class is atomic.
 
         Return False if nothing was bound to the session. Otherwise the client's next command raises `SessionLost`,
         provided that the client did not close the session and one of its commands read `context.session`.
@@ -592,7 +594,7 @@ class StateMachine(ABC):
             self.last_ticket = max(self.last_ticket, context.log_time)
 
         A backup of an earlier release gets the call when the feature level rises, right after the first election, so a
-        few commands may come first. An exception is logged, and changes made before it stand.
+        few commands may come first. An exception is logged, and earlier changes remain, unless the class is atomic.
         """
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/state-machines.md, sql.md and timers.md. The blocks of each page form one test module."""
+"""Runs the examples of the guides to writing a class. The blocks of each page form one test module."""
 
 import importlib
 import pathlib
@@ -12,7 +12,8 @@ from tests.docs.pages import python_blocks
 
 @pytest.mark.medium
 @pytest.mark.parametrize(
-    "page, blocks_there, tests_there", [("state-machines", 8, 3), ("sql", 5, 4), ("timers", 2, 2)]
+    "page, blocks_there, tests_there",
+    [("state-machines", 8, 3), ("sql", 5, 4), ("tables", 5, 4), ("timers", 2, 2)],
 )
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
