@@ -87,4 +87,4 @@ class HeartbeatCoalescer:
 
 def _is_quiescent(replica: Replica) -> bool:
     """Return whether the replica has no pending work that needs full runs, such as callers that may time out."""
-    return replica.idle and not replica.apply_queue.running
+    return replica.idle and not replica.apply_queue.running and not replica.apply_queue.needs_rebuild

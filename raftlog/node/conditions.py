@@ -59,6 +59,8 @@ class Notice(StrEnum):
     CLASS_UNCHECKED = auto()
     DEPLOYMENT_WAITS = auto()
     HANDLERS_WAIT = auto()
+    LARGE_ATTRIBUTE = auto()
+    TABLES_REBUILT = auto()
     # Of the node.
     FOLLOWER_DISK_FULL = auto()
     JOINING = auto()

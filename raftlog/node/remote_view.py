@@ -3,10 +3,12 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
 from raftlog.core.ids import Index, NodeId, Term
+from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.serialization import USER_ERRORS
@@ -95,10 +97,11 @@ async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], No
     return done(Result(Kind.OK, msgspec.msgpack.encode(view)))
 
 
-def withheld_among(machine: object, rows: Sequence[Emitted]) -> frozenset[int] | None:
+def withheld_among(machine: Any, rows: Sequence[Emitted]) -> frozenset[int] | None:
     """Return the numbers of the rows that a state machine withholds, or None if it withholds no event at all."""
-    find_withheld = getattr(machine, "find_withheld_events", None)  # `WithholdsEvents`
-    if find_withheld is None or (is_withheld := find_withheld()) is None:
+    if getattr(machine, "find_withheld_events", None) is None:  # `WithholdsEvents`
+        return None
+    if (is_withheld := for_other_threads(machine).find_withheld_events()) is None:
         return None
     return frozenset(number for number, row in enumerate(rows) if is_withheld(row.kind, row.key, row.body))
 

@@ -251,6 +251,7 @@ class Replica:
             self.snapshot_schedule,
             self.proposals.handlers,
             self.quota,
+            self.apply_queue.table_watch,
             self.timer_schedule,
             self._misplaced_keys,
         )
@@ -484,6 +485,8 @@ class Replica:
         if self.apply_queue.retry(now):
             self.raft.state_rebuilt()
             self.restorer.begin()
+        # After the retry, so that this run sees the stop and gives up leading.
+        self.apply_queue.stop_if_tables_failed()
         # Answer the callers that a leader change or a blocked state machine would leave waiting.
         self.transfer.note_leader(now)
         self.health.note_leader(now)

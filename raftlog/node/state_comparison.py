@@ -15,6 +15,7 @@ from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.context import GroupContext
@@ -102,7 +103,7 @@ class StateDigests:
                 digesting = self._in_thread(state_digest(applier, in_parts=in_parts))
             else:
                 digesting = forker.begin(lambda: _encode(state_digest(applier, in_parts=in_parts)()))
-        except Exception as error:  # noqa: BLE001 - the machine's own code
+        except (Exception, LocalFailure) as error:  # noqa: BLE001 - the machine's own code
             self._report_failure(error)
             return
         self._digested = applier.machine
@@ -119,14 +120,14 @@ class StateDigests:
                 self._raft.state_digested(digest, self._context.clock.monotonic())
         except asyncio.CancelledError:
             raise
-        except Exception as error:  # noqa: BLE001 - the machine's own code
+        except (Exception, LocalFailure) as error:  # noqa: BLE001 - the machine's own code
             self._report_failure(error)
         finally:
             self._digested = None
             self._raft.state_digest_skipped(self._last_skipped)
             self._context.schedule_full_run()
 
-    def _report_failure(self, error: Exception) -> None:
+    def _report_failure(self, error: BaseException) -> None:
         self._changed = True  # so that a leader tries again, even without new commands
         reason = str(error) if isinstance(error, ForkFailed) else describe_error(error)
         self._context.skipped_checks.report(

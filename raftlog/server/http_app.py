@@ -17,6 +17,7 @@ from raftlog.admin.status import FIGURES, node_values
 from raftlog.client import Client
 from raftlog.client.client import client_of_node
 from raftlog.core.ids import GroupId, NodeId
+from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.protocols import WithholdsEvents
 from raftlog.server.access import AccessRole
 from raftlog.server.address import Address
@@ -145,7 +146,7 @@ class HttpApp:
         rows = entry_rows(entries, results, type(machine := replica.applier.machine), ENTRIES_SHOWN)
         # A parent does not learn of its children's erasures.
         has_erased = isinstance(machine, WithholdsEvents) and (
-            replica.applier.seal or machine.find_withheld_events()
+            replica.applier.seal or for_other_threads(machine).find_withheld_events()
         )
         return without_arguments(rows) if has_erased else rows
 

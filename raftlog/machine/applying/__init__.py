@@ -9,6 +9,7 @@
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
 - `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
+- `atomic_access`: reads an atomic state from other threads, and deletes the files of discarded states.
 - `children`: divides the state into the first snapshots of a split's children.
 - `handler_modules`, `class_warnings`: find handlers that would not run, and other mistakes that would show late.
 - `dependencies`: the libraries, variables and files that a class uses.

@@ -43,6 +43,7 @@ from raftlog.core.versions import (
     SHARES_FILES,
     Versions,
 )
+from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, TAKES_EFFECT, CommandRunner
 from raftlog.machine.applying.default_dicts import remove_added_keys
@@ -308,7 +309,7 @@ class Applier:
     def last_checkpoint(self) -> CheckpointAt | None:
         """The last checkpoint of a state machine that `HasCheckpoints`. Safe to read while a command runs."""
         machine = self._runner.checkpoints
-        return None if machine is None else machine.last_attached_checkpoint()
+        return None if machine is None else for_other_threads(machine).last_attached_checkpoint()
 
     @property
     def is_at_checkpoint(self) -> bool:

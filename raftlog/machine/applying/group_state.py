@@ -14,6 +14,7 @@ from raftlog.core.digests import Origin
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import COMPOSES_STATE, Versions
+from raftlog.machine.applying.atomic_access import removing_tables_on_error
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
@@ -111,7 +112,8 @@ def rebuild(
             machine, class_version, part_for(machine.name, parts) if saves_itself else parts, machine.restore
         )
     # The checksum comes last, so nothing above may be used before this check passes.
-    reader.end()
+    with removing_tables_on_error(machine):
+        reader.end()
     versions = head.versions or Versions(command_version=class_version)
     missing: tuple[str, ...] = ()
     # For the sake of older releases, part of a composed state may be stored in the head. A snapshot written by such
@@ -158,7 +160,8 @@ def _restore_machine(
             f"the snapshot holds version {version} of {machine.name}, this node runs {known_version}: upgrade it"
         )
     try:
-        restore(parts, version)
+        with removing_tables_on_error(machine):
+            restore(parts, version)
     except (SnapshotRefused, MemoryError, OSError):
         raise
     except Exception as error:

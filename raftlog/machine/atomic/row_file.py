@@ -220,6 +220,9 @@ class FileView:
 
     def close(self) -> None:
         """Let the file drop its WAL. The checkpoint runs in the calling thread."""
+        with self.file.lock:
+            if self.file.path is not None:
+                self.file._unpinned.discard(self)
         if self.pinned is not None:
             self.pinned.close()
 

@@ -124,6 +124,10 @@ class AtomicState(ClassState):
         finally:
             next(iter(tables.values())).file.close()
 
+    def release(self, view: Any) -> None:
+        if self.table_names:
+            view[self.table_names[0]].file.close()
+
     def summary(self, view: Mapping[str, Any]) -> dict[str, Any]:
         return {
             name: Encoded(_encode(value.totals)) if name in self.tables else value

@@ -4,7 +4,7 @@ import copy
 import sys
 from collections.abc import Callable, Mapping
 from types import FrameType, SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.machine.atomic.row_file import RowFile
 from raftlog.machine.atomic.rows import Rows
@@ -70,6 +70,17 @@ class Store:
                     attributes.popitem()
             if self.file.failure:  # the user's code may have caught the exception
                 raise LocalFailure(self.file.failure)
+
+    def detached_copy(self) -> "Store":
+        """Return a store with the last command's attributes, and only the sizes of the tables. For any thread."""
+        detached = Store(self._codecs, {})
+        initial = self._standing.attributes.copy()  # a new instance has stored nothing yet
+        detached.attributes, detached._containers = self.attributes.copy(), self._containers.copy()
+        for name in initial.keys() - detached.attributes.keys():
+            detached.attributes[name] = detached.encode_attribute(name, initial[name])
+        for name, table in self.tables.items():
+            detached.tables[name] = StoredTable(table.type, cast(Rows, _RowCount(table)))
+        return detached
 
     def roll_back(self) -> None:
         """Let the running call store nothing."""
@@ -151,6 +162,19 @@ class Store:
         )
         transaction.store_rows()
         self.attributes.update(encoded)
+
+
+class _RowCount:
+    """Stands in for `Rows` that belong to another thread."""
+
+    def __init__(self, table: StoredTable) -> None:
+        self.count = table.rows.count
+        self._place = table.type.place
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise TypeError(
+            f"only commands and queries can read the rows of {self._place}: use len(), or a query"
+        )
 
 
 def store_of(machine: object) -> Store | None:

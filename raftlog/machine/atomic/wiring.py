@@ -57,6 +57,7 @@ def make_atomic(
         if inspect.isfunction(hook := getattr(cls, name, None)) and hook is not getattr(root, name, None):
             _wrap(cls, name, lambda hook: _as_call(hook, Mode.COMMAND))
     cls.migrate_in_transaction, cls.__reduce__ = _migrate_in_transaction, _reduce
+    cls._detached_copy = _detached_copy
     if state.tables:
         cls.use_scratch_folder, cls.remove_scratch_files = _use_scratch_folder, _remove_scratch_files
     return state
@@ -199,6 +200,12 @@ def _use_scratch_folder(self: Any, folder: Path) -> None:
 
 def _remove_scratch_files(self: Any) -> None:
     self._raftlog_store.file.close()
+
+
+def _detached_copy(self: Any) -> object:
+    detached, store = object.__new__(type(self)), self._raftlog_store.detached_copy()
+    vars(detached).update({STORE: store, **{name: Table._of(store, name) for name in store.tables}})
+    return detached
 
 
 def _reduce(self: Any) -> tuple[Any, ...]:

@@ -6,4 +6,5 @@
 - `event_stream`: stores emitted events for subscribers.
 - `quarantine`: withholds results that may differ from those of other replicas.
 - `quota`: warns before the state reaches its quota.
+- `table_watch`: the failures and sizes of an atomic class's tables.
 """

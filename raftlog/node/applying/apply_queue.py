@@ -20,6 +20,7 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import GroupId, Index, Micros, Term
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.atomic_access import remove_tables
 from raftlog.machine.applying.faults import (
     MIGRATION_MANUAL,
     FaultReport,
@@ -37,6 +38,7 @@ from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import Runner
 from raftlog.node.applying.queries import Queries
+from raftlog.node.applying.table_watch import TableWatch
 from raftlog.node.conditions import Condition, Problem
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.clock import Clock
@@ -184,6 +186,7 @@ class ApplyQueue:
             checks_code=code is not None,
         )
         self.applier.explains_faults = explains_faults
+        self.table_watch = TableWatch(self.applier, clock)
         self._work_ended = asyncio.Event()
         self.queries = Queries(self.applier, runner, clock, self._report_late_end, self._on_query_abandoned)
         self.events: EventStream | None = None
@@ -261,6 +264,15 @@ class ApplyQueue:
         if self._halt_reason:
             return True
         return self.unreadable_index is not None or self._retry_at is not None or bool(self.restore_error)
+
+    @property
+    def needs_rebuild(self) -> bool:
+        """Whether `stop_if_tables_failed` or `retry` will have work, so that even an idle replica needs full runs."""
+        return self._retry_at is not None or self._has_failed_tables
+
+    @property
+    def _has_failed_tables(self) -> bool:
+        return bool(self.table_watch.failure) and not (self.stopped or self.awaits_state or self.is_standby)
 
     def overruns(self, now: Micros) -> bool:
         """Return whether a command or query has been running for `OVERRUN_TIMEOUT` or longer."""
@@ -411,6 +423,11 @@ class ApplyQueue:
         self.max_applied = max(self.max_applied, index)
         self.target_index = max(self.target_index, index)
 
+    def discard_tables(self) -> None:
+        """Make space on the disk for the awaited state. An initial state stays, because it may be used again."""
+        if self.awaits_state and self.applier.applied.index and not self.running:
+            remove_tables(self.applier.machine)
+
     def install_state(self, index: Index, rebuilt: RestoredState) -> bool:
         """Install a state restored from a snapshot. Return False if a different snapshot is awaited by now."""
         if index != self._awaited:
@@ -419,6 +436,7 @@ class ApplyQueue:
         self._awaited = None
         self.restore_delay_reason = ""
         self.applier.install(rebuilt)
+        self.table_watch.follow_state()
         if self.events is not None:
             self.events.reset_to(index)
         return True
@@ -482,6 +500,7 @@ class ApplyQueue:
         ended_slice, self._slice = self._slice, None
         if ended_slice.defect is not None:
             raise ended_slice.defect
+        self.table_watch.follow_state()
         if ended_slice.applied_entries:
             del ended_slice.applied_entries[self.verify(ended_slice.applied_entries) :]
         if self.reports.faults:
@@ -565,20 +584,34 @@ class ApplyQueue:
                     return
         except ApplyStopped as stop:
             slice.stop = stop
+        except LocalFailure as failure:  # in a hook or a digest, outside any command
+            slice.stop = ApplyStopped(applier.applied.index + 1, 0, "none", failure)
         except BaseException as defect:  # noqa: BLE001 - re-raised on the event loop
             slice.defect = defect
 
+    def stop_if_tables_failed(self) -> None:
+        """Stop applying and schedule a rebuild if a query or another thread has found the tables' file unusable."""
+        if self._has_failed_tables and not self.running:
+            failure, position = LocalFailure(self.table_watch.failure), self.position
+            self._stop_applying(ApplyStopped(position.index, position.ordinal, "none", failure))
+            self._disk_stop = 0, ""  # no entry waits to be tried again
+
     def _stop_applying(self, stop: ApplyStopped) -> None:
-        """Stop applying to a broken state, and schedule a rebuild after `REBUILD_DELAY`."""
+        """Stop applying to a broken state, and schedule a rebuild."""
         self._entries.clear()
         self._current_entry = None
         self._stop = stop
         self._disk_stop = (stop.index, str(stop)) if isinstance(stop.cause, LocalFailure) else (0, "")
-        self._retry_at = self._clock.monotonic() + REBUILD_DELAY
+        delay = REBUILD_DELAY
+        if self.table_watch.failure:
+            if not self.table_watch.has_just_failed:
+                delay = 0  # a new file cures damage
+            self.table_watch.record_failure()
+        self._retry_at = self._clock.monotonic() + delay
         fields = {"index": stop.index, "ordinal": stop.ordinal, "error": type(stop.cause).__name__}
         self._on_event(
             str(stop),
-            {"kind": LogEvent.APPLY_STOPPED, **fields, "retry_in_seconds": REBUILD_DELAY // 1_000_000},
+            {"kind": LogEvent.APPLY_STOPPED, **fields, "retry_in_seconds": delay // 1_000_000},
         )
 
     def _check_failpoint(self, entry: Entry) -> None:
@@ -610,12 +643,14 @@ class ApplyQueue:
 
     def _reset(self) -> bool:
         """Reset to the initial state. If resources are short, schedule a retry and return False."""
+        remove_tables(self.applier.machine)
         try:
             self.applier.reset()
         except LocalFailure as failure:
             self._stop = ApplyStopped(0, 0, "the initial state", failure)
             self._retry_at = self._clock.monotonic() + REBUILD_DELAY
             return False
+        self.table_watch.follow_state()
         return True
 
 

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, TypeAlias, cast
 
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.event import Position
@@ -237,7 +238,9 @@ class Queries:
         has_timed_out = now >= query.begun_at + QUERY_TIMEOUT
         if query.interrupted_at is None:
             machine = self._applier.machine
-            is_long = isinstance(machine, HasLongQueries) and machine.is_long_query_running()
+            is_long = (
+                isinstance(machine, HasLongQueries) and for_other_threads(machine).is_long_query_running()
+            )
             if is_long and now < query.begun_at + LONG_QUERY_TIMEOUT:
                 return
             if has_timed_out or self._runner.processor_seconds >= MAX_PROCESSOR_SECONDS:

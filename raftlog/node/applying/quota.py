@@ -1,9 +1,11 @@
 """`QuotaWatch`: asks a state machine how much of its quota it uses, and warns before writes are rejected."""
 
 from collections.abc import Iterator
+from typing import Any
 
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.protocols import QuotaUsage
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.skipped_checks import SkippedChecks
@@ -24,9 +26,10 @@ class QuotaWatch:
     def usage(self) -> QuotaUsage | None:
         """Return the state machine's use of its quota, if it has one."""
         # `isinstance` with the protocol `HasQuota` is slow.
-        report = getattr(self._applier.machine, "report_quota_usage", None)
+        machine: Any = self._applier.machine
         try:
-            usage = None if report is None else report()
+            has_quota = getattr(machine, "report_quota_usage", None) is not None
+            usage = for_other_threads(machine).report_quota_usage() if has_quota else None
         except Exception as error:  # noqa: BLE001 - a bug in a user's class must not stop the node
             self._skipped_checks.report(
                 "quota", f"report_quota_usage raised {describe_error(error)}", self._group

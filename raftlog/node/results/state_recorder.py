@@ -17,6 +17,7 @@ from raftlog.machine.applying.state_parts import (
     digest_attributes,
     has_stable_digest,
 )
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.conditions import Condition, Problem
@@ -82,6 +83,8 @@ class StateRecorder:
                 COMPARE_PARTS,
             )
             self._size = self._size + entry.size if applied.state is None else applied.state.size
+        if self._size > SMALL_STATE and (size := self._queue.table_watch.attribute_bytes) is not None:
+            self._size = size
         if self._is_dirty:
             self._last = None
             self._record_if_cheap(now)
@@ -132,7 +135,7 @@ class StateRecorder:
         began = self._context.clock.monotonic()
         try:
             digest = self._digest()
-        except USER_ERRORS as error:
+        except (*USER_ERRORS, LocalFailure) as error:
             self._report_failure(describe_error(error))
         else:
             self._context.skipped_checks.clear(_CHECK, self._group)
@@ -194,7 +197,7 @@ class StateRecorder:
         except ForkFailed as error:
             self._is_dirty = True  # try again when the budget allows
             self._report_failure(str(error))
-        except USER_ERRORS as error:
+        except (*USER_ERRORS, LocalFailure) as error:
             self._report_failure(describe_error(error))
         if digest is not None and applier.machine is machine and self._check.epoch == epoch:
             self._context.skipped_checks.clear(_CHECK, self._group)

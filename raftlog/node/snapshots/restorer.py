@@ -9,6 +9,7 @@ from typing import Protocol, TypeAlias
 from raftlog.core.deployment import Code, Deployment
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
+from raftlog.machine.applying.atomic_access import remove_tables
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
@@ -179,6 +180,7 @@ class StateRestorer:
         last_entry = manifest.meta.last
         # An interrupted command or query may still be using the old state.
         await self._apply_queue.wait_until_idle()
+        self._apply_queue.discard_tables()
         try:
             rebuilt = await self._rebuild(
                 manifest, attempt, (lambda head: None) if of_any_code else self._check_code
@@ -216,6 +218,8 @@ class StateRestorer:
             self._context.schedule_full_run()
             # The node serves already while the linked files are verified.
             await self._check_shared(manifest, attempt)
+        elif rebuilt is not None:
+            remove_tables(rebuilt.machine)
         self._context.schedule_full_run()
 
     def _check_code(self, head: SnapshotHead) -> None:

@@ -161,7 +161,10 @@ class SnapshotSchedule:
         self._count = 0
         self._written = 0
         self._last_failure = ""
-        replays = context.snapshot_builder is not None and not isinstance(applier.machine, KeepsFiles)
+        is_ever_in_memory = not all(
+            issubclass(each, KeepsFiles) for each in _lineage(applier.class_versions.newest)
+        )
+        replays = context.snapshot_builder is not None and is_ever_in_memory
         self._machine = self._importable(machine, applier) if replays else None
         self._cooldown_until: Micros = now
         self._applier = applier
@@ -480,12 +483,24 @@ class SnapshotSchedule:
             self._on_event(text, {"group": self._group, **WARNING})
         pieces = self._count_pieces(applier.write_shared(view), None if replay is None else max_captured)
         capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier)
+        if (state := applier.machine._state) is not None and state.table_names:
+            return partial(self._release_on_failure, capture, partial(state.release, view.machine))
         return capture if replay is None else partial(_capture_or_replay, capture, replay)
+
+    async def _release_on_failure(self, capture: SnapshotMaker, release: Callable[[], None]) -> Manifest:
+        """Take a snapshot. An exception may outlive its attempt, and a half-read view would keep a WAL growing."""
+        try:
+            return await capture()
+        except SnapshotNotTaken:
+            await self._context.offload.run(release)
+            raise
 
     def _replay_maker(self, point: StatePoint) -> SnapshotMaker | None:
         """Return a function that takes the snapshot by replay, or None if replay is unavailable or keeps failing."""
         snapshot_builder = self._context.snapshot_builder
         if snapshot_builder is None or self._machine is None or self._failures_in_a_row >= _MAX_REPLAYS:
+            return None
+        if self._would_replay_files:
             return None
         self._overtaken = asyncio.Event()
         replay = partial(
@@ -505,6 +520,18 @@ class SnapshotSchedule:
             return manifest
 
         return make
+
+    @property
+    def _would_replay_files(self) -> bool:
+        """Whether a class has kept files since the newest snapshot. A worker would hold that state in memory."""
+        applier, newest = self._applier, self._context.wal.snapshots.newest(self._group)
+        versions = applier.first_versions if newest is None else newest.meta.membership.membership.versions
+        for each in _lineage(type(applier.machine)):
+            if issubclass(each, KeepsFiles):
+                return True
+            if each.version <= versions.command_version:
+                break
+        return False
 
     def _count_pieces(
         self, pieces: Iterator[bytes | SharedFile], max_bytes: int | None
@@ -539,7 +566,7 @@ class SnapshotSchedule:
             if is_export:
                 await self._finish_export(manifest)
                 return
-            if self._machine is None:
+            if self._machine is None or isinstance(self._applier.machine, KeepsFiles):
                 duration = self._context.clock.monotonic() - started_at
                 self._cooldown_until = started_at + _CAPTURE_COOLDOWN_FACTOR * duration
             last_entry = manifest.meta.last
@@ -695,6 +722,13 @@ class SnapshotSchedule:
     async def _log_time(self, index: Index) -> Micros:
         (entry,) = await self._context.wal.read(self._group, index, index, max_bytes=1)
         return entry.log_time
+
+
+def _lineage(machine: type[StateMachine] | None) -> Iterator[type[StateMachine]]:
+    """Yield a class and its predecessors, newest first."""
+    while machine is not None:
+        yield machine
+        machine = machine._predecessor
 
 
 async def _capture_or_replay(capture: SnapshotMaker, replay: SnapshotMaker) -> Manifest:

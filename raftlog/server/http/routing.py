@@ -11,6 +11,7 @@ from aiohttp.http import HttpProcessingError
 from raftlog.client import Client
 from raftlog.client.client import reflected_for
 from raftlog.core.ids import Index
+from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
@@ -234,7 +235,7 @@ class HttpMachines:
             for group in node.groups()
             if name_of(node, group) == name and not (node.is_sealed(group) or node.stands_by(group))
         ]
-        return node.replica(groups[0]).applier.machine if groups else None
+        return for_other_threads(node.replica(groups[0]).applier.machine) if groups else None
 
     def find(
         self, request: web.Request, match: Match = match_any, description: str = "", *, name: str = ""
