@@ -1,6 +1,7 @@
 """The code that a user passes to `simulate`: the state machine, the workload and the checks."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -8,6 +9,7 @@ from jepsen_like.check import Finding, History, Model
 from jepsen_like.user.client import SimulatedClient
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
+from raftlog.checks.state_access import read_states
 from raftlog.machine.division import why_not_divisible
 from raftlog.machine.method import Method
 from raftlog.machine.naming import default_name
@@ -127,7 +129,10 @@ class UserCode:
             Unsealed: the invariant used a real clock, entropy or a thread.
         """
         try:
-            if self.invariant is None or self.invariant(list(machines)) is not False:
+            if (
+                self.invariant is None
+                or read_states(machines, partial(self.invariant, list(machines))) is not False
+            ):
                 return None
             return "the invariant returned False"
         except Unsealed:

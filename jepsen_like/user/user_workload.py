@@ -23,6 +23,7 @@ from jepsen_like.user.user_code import UserCode
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.replay import encoded_state
+from raftlog.checks.state_access import is_atomic
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.topology import shard_name
 from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
@@ -76,8 +77,9 @@ class UserWorkload:
         """What the state machine printed during the run, unless that was shown at once."""
         self.is_conclusive = True
         """False if the history checker ran out of steps or could not decide."""
+        self._is_atomic = is_atomic(code.machine())
         self.has_faulted = False
-        """Whether a generated call raised an undeclared exception.
+        """Whether a generated call raised an undeclared exception, and was not rolled back.
 
         The invariant is no longer checked afterwards, because the call may have left a state that real clients
         cannot produce.
@@ -103,7 +105,7 @@ class UserWorkload:
 
     def _report(self, violation: Violation) -> None:
         if violation.oracle == "fault" and self.code.generates_calls:
-            self.has_faulted = True
+            self.has_faulted = not self._is_atomic
         elif self._world is not None:
             self._world.fail_run(violation)
 

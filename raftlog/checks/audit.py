@@ -30,10 +30,12 @@ from raftlog.checks.replay import (
     compact_result,
     encoded_state,
     outcome_of,
+    state_chunks,
     state_hash,
     stepped_factory,
     users_machine,
 )
+from raftlog.checks.state_access import atomic_advice, is_unstorable
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
@@ -351,7 +353,7 @@ class Audit:
                 return f"{command_text} emits different events"
             if original.timer_changes != other.timer_changes:
                 return f"{command_text} sets different timers"
-            original_state, other_state = encoded_state(original.machine), encoded_state(other.machine)
+            original_state, other_state = state_chunks(original.machine), state_chunks(other.machine)
             return (
                 f"{command_text} leaves another state{state_difference(machine, original_state, other_state)}"
             )
@@ -408,14 +410,18 @@ class Audit:
         state = self._state_hash(machine, command_text, context)
         this_call = SeenCall(body, at=(context.index, context.ordinal))
         changed = None not in (state, before) and state != before
-        if error is not None and not self._allow_faults:
+        if error is not None and is_unstorable(error):
+            self._report_unsavable(command_text, context, error)
+        elif error is not None and not self._allow_faults:
             if isinstance(error, OverflowError) and "serialize" in str(error):
                 place = self._location(context, location_of_return)
                 reason = (
                     f"returns a number of more than 64 bits{place}: limit it, or make it a Decimal or str"
                 )
             else:
-                reason = f"raised {describe_fault(error, changed=changed)}"
+                reason = (
+                    f"raised {describe_fault(error, changed=changed, alternative=atomic_advice(machine))}"
+                )
             self._report("fault", f"{command_text} {reason}", error, changed_state=changed, after=this_call)
         # A declared error promises clients that nothing happened.
         if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and changed:
@@ -424,7 +430,8 @@ class Audit:
                 "rollback",
                 f"{command_text} changed the state and then raised"
                 f" {raised}{self._location(context, location_of_declared)}:"
-                " a declared error means that nothing happened, so raise it before changing anything",
+                " a declared error means that nothing happened, so raise it before changing anything"
+                f"{atomic_advice(machine)}",
             )
         # Check the result and the user's invariant, then record the command for the comparison with other replicas.
         self._check_result(
@@ -494,11 +501,14 @@ class Audit:
         try:
             return self._hashes.hash(machine)
         except Exception as error:  # noqa: BLE001 - any exception of the user's capture is a defect
-            culprit = self.causes.unserializable_line(context.index)
-            line = f", in {culprit.function} ({culprit.file}:{culprit.line})" if culprit else ""
-            place = line or self._location(context, location_of_return)
-            self._report("restore", f"after {command_text} the state cannot be saved: {error}{place}")
+            self._report_unsavable(command_text, context, error)
             return None
+
+    def _report_unsavable(self, command_text: str, context: Context, error: Exception) -> None:
+        culprit = self.causes.unserializable_line(context.index)
+        line = f", in {culprit.function} ({culprit.file}:{culprit.line})" if culprit else ""
+        place = line or self._location(context, location_of_return)
+        self._report("restore", f"after {command_text} the state cannot be saved: {error}{place}")
 
     def _report(
         self,

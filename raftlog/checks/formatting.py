@@ -1,5 +1,7 @@
 """Formats calls, results and state differences for the messages of failed checks."""
 
+from collections.abc import Sequence
+
 import msgspec
 
 from raftlog.machine.call_errors import CallError
@@ -51,8 +53,10 @@ def result_text(machine: StateMachine, body: bytes, encoded_result: bytes) -> st
         return short_repr(error)
 
 
-def state_difference(machine: StateMachine, local_state: bytes, other_state: bytes) -> str:
-    """Describe the first attribute that differs between two encoded states. Return "" for custom snapshot formats."""
+def state_difference(
+    machine: StateMachine, local_state: Sequence[bytes], other_state: Sequence[bytes]
+) -> str:
+    """Describe the first attribute or row that differs between two states. Return "" for custom snapshot formats."""
     try:
         difference = machine._state and machine._state.first_difference(local_state, other_state)
     except ValueError:  # a replay ended before it recorded its state

@@ -76,8 +76,8 @@ class StepTrace(msgspec.Struct, frozen=True, array_like=True):
     steps: list[Step]
     digests: list[int]
     """The digest of all results and events after each entry."""
-    state: bytes = b""
-    """The encoded state after the step that was selected with `wanted`."""
+    state: list[bytes] = []
+    """The chunks of the state after the step that was selected with `wanted`."""
     lines: list[RecordedLine] = []
     """The lines that the selected step executed."""
 
@@ -208,6 +208,11 @@ def is_fault(step: Step) -> bool:
     return step.result.startswith(_FAULT)
 
 
+def state_chunks(machine: StateMachine) -> list[bytes]:
+    """Return the whole state as `restore` takes it. The boundaries between the chunks may matter."""
+    return list(machine.write(machine.capture()))
+
+
 def encoded_state(machine: StateMachine) -> bytes:
     """Return the whole state, serialized as in a snapshot."""
     return b"".join(machine.write(machine.capture()))
@@ -258,7 +263,7 @@ def apply_in_steps(
     """
     steps: list[Step] = []
     digests: list[int] = []
-    state, lines = b"", list[RecordedLine]()
+    state, lines = list[bytes](), list[RecordedLine]()
     hashes, slowdown = StateHashes(), _slowdown()
 
     def around(machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]) -> Result:
@@ -269,7 +274,7 @@ def apply_in_steps(
         took = int((time.process_time_ns() - began) / 1_000 / slowdown)
         hashed = hashes.hash(machine) if wanted < 0 and hashes.due() else None
         if len(steps) == wanted:
-            state = encoded_state(machine)
+            state = state_chunks(machine)
         steps.append(Step(context.index, context.ordinal, body, compact_result(result), hashed, took))
         if error is not None:
             raise error

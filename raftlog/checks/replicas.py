@@ -22,6 +22,7 @@ from raftlog.checks.diagnosis.failure_trace import TracedStatement, last_calls, 
 from raftlog.checks.float_rounding import find_rounding
 from raftlog.checks.replay import PROBE_RESULT, apply_with_hook, outcome_of
 from raftlog.checks.reproduction import FindDefect, as_source, differs_between, shrink
+from raftlog.checks.state_access import is_atomic, read_states
 from raftlog.checks.subprocess_replay import CannotImport, ReplayProcess
 from raftlog.checks.unordered_sql import find_unordered_select
 from raftlog.core.entry import Entry
@@ -239,7 +240,8 @@ class Replicas:
     def _broken_invariant(self, machine: StateMachine) -> str | None:
         assert self._invariant is not None, "the user gave no invariant"
         try:
-            return "the invariant returned False" if self._invariant([machine]) is False else None
+            verdict = read_states([machine], partial(self._invariant, [machine]))
+            return "the invariant returned False" if verdict is False else None
         except Exception as error:  # noqa: BLE001 - any exception of the user's invariant is a violation
             return describe(error)
 
@@ -298,7 +300,7 @@ class _SessionEnder:
             return PROBE_RESULT
         context.session = _CALLER_SESSION
         result, error = outcome_of(lambda: run_limited(lambda: EffectDetector().run(run)))
-        self._has_faulted |= error is not None
+        self._has_faulted |= error is not None and not is_atomic(machine)
         return result
 
     def _end(self, machine: StateMachine, context: Context, session: int, client_text: str) -> Defect | None:

@@ -55,7 +55,8 @@ def find_growing_sort(machine: type[Machine], on_stop: Callable[[str], None] = l
                     place, size = growing
                     return (
                         f"{method.call.where} takes longer with each call: {place} sorts {size:,} items in"
-                        f" call {_CALLS[-1]:,}; keep them in order with bisect.insort or heapq, or sort in a query"
+                        f" call {_CALLS[-1]:,}; keep them in order with bisect.insort or heapq, or sort in a query."
+                        " A Table keeps its keys in order"
                     ), stops
         return "", stops
 

@@ -37,7 +37,7 @@ class _OutcomeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Outcome.Value
     OUTCOME_UNKNOWN: _Outcome.ValueType  # 4
     """may or may not have taken effect"""
     OUTCOME_FAULT: _Outcome.ValueType  # 5
-    """Executed, and its changes remain, but there is no result: the state machine raised an undeclared exception, or the
+    """Executed, perhaps with changes, but there is no result: the state machine raised an undeclared exception, or the
     result is too large.
     """
 
@@ -53,7 +53,7 @@ OUTCOME_FAILED: Outcome.ValueType  # 3
 OUTCOME_UNKNOWN: Outcome.ValueType  # 4
 """may or may not have taken effect"""
 OUTCOME_FAULT: Outcome.ValueType  # 5
-"""Executed, and its changes remain, but there is no result: the state machine raised an undeclared exception, or the
+"""Executed, perhaps with changes, but there is no result: the state machine raised an undeclared exception, or the
 result is too large.
 """
 Global___Outcome: _TypeAlias = Outcome  # noqa: Y015

@@ -16,6 +16,7 @@ import xxhash
 
 from raftlog.checks.detectors.side_effects import is_user_code
 from raftlog.checks.detectors.tracing import traced
+from raftlog.checks.state_access import attribute_values, is_in_codec
 from raftlog.machine.state_machine import StateMachine
 
 _MAX_LINES: Final = 2_000
@@ -76,7 +77,7 @@ def recording(
     """The current line of each frame."""
 
     def trace(frame: FrameType, event: str, arg: Any) -> Any:
-        if not is_user_code(frame) or len(lines) >= _MAX_LINES:
+        if not is_user_code(frame) or len(lines) >= _MAX_LINES or (event == "call" and is_in_codec(frame)):
             return None
         place = Place(frame.f_code.co_qualname, frame.f_code.co_filename, frame.f_lineno)
         if event == "line":
@@ -102,9 +103,7 @@ def _hashes(values: dict[str, Any], state_of: Callable[[StateMachine], int] | No
     hashed, state = xxhash.xxh3_64(), 0
     for name, value in sorted(values.items()):
         if isinstance(value, StateMachine):  # keep memory addresses here: they are part of the state
-            text = repr(
-                [(attribute, _text(attribute_value)) for attribute, attribute_value in vars(value).items()]
-            )
+            text = repr([(attribute, _text(item)) for attribute, item in attribute_values(value).items()])
             with suppress(Exception):  # in the midst of a change
                 state = (
                     state_of(value) if state_of else xxhash.xxh3_64_intdigest(text.encode(errors="replace"))

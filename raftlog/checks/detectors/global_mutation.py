@@ -8,6 +8,7 @@ from logging import Logger
 from types import FunctionType, MemberDescriptorType, ModuleType
 
 from raftlog.checks.detectors.side_effects import LIBRARIES
+from raftlog.machine.inheritance import as_written
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 
@@ -51,7 +52,7 @@ def _data_outside(machine: type) -> dict[str, str]:
 def _data_in(value: object) -> object:
     """Return the mutable data in a value, or None. For a function, that is its default arguments and attributes."""
     if isinstance(value, FunctionType):
-        return value.__defaults__, vars(value)
+        return as_written(value).__defaults__, vars(value)
     if isinstance(value, type) and not issubclass(value, StateMachine) and _is_users(value):
         data = {name: attribute for name, attribute in vars(value).items() if not name.startswith("__")}
         return {name: _held_by(attribute) for name, attribute in data.items() if not _is_code(attribute)}

@@ -32,6 +32,8 @@ from raftlog.checks.detectors.side_effects import (
     package_of,
     restore_profiler,
 )
+from raftlog.machine.inheritance import as_written
+from raftlog.machine.saving.attributes import StoredAttribute
 
 IMPORT_TIME_ADVICE = "every node reads its own; write the value in the class, or let a command set it"
 
@@ -224,18 +226,32 @@ def alter(imported: ImportedValue, variant: int) -> str:
     *classes, name = imported.path.split(".")
     for class_name in classes:
         owner = getattr(owner, class_name, None)
-    if isinstance(function := getattr(owner, "function", owner), FunctionType):
+    if isinstance(function := as_written(getattr(owner, "function", owner)), FunctionType):
         return _alter_default(function, name, variant)
     if (value := vars(owner).get(name, _MISSING) if owner is not None else _MISSING) is _MISSING:
         return ""
+    if isinstance(value, StoredAttribute):
+        value = value._default
     replacement = other_value(value, variant)
     if replacement is _MISSING or replacement == value:
         return ""
     for module in () if classes else list(sys.modules.values()):  # `from settings import LIMIT`
         if vars(module).get(name, _MISSING) is value:
             setattr(module, name, replacement)
-    setattr(owner, name, replacement)
+    _set_default(owner, name, value, replacement)
     return f"{_short(replacement)} instead of {_short(value)}"
+
+
+def _set_default(owner: Any, name: str, value: object, replacement: object) -> None:
+    """Replace a global or class attribute. An atomic class has each default in a descriptor, even an inherited one."""
+    if not isinstance(vars(owner)[name], StoredAttribute):
+        setattr(owner, name, replacement)
+    classes = [owner] if isinstance(owner, type) else []
+    while classes:
+        cls = classes.pop()
+        classes += type.__subclasses__(cls)
+        if isinstance(stored := vars(cls).get(name), StoredAttribute) and stored._default is value:
+            stored._default = replacement
 
 
 def _alter_default(function: FunctionType, name: str, variant: int) -> str:

@@ -9,9 +9,10 @@ from types import FrameType, TracebackType
 from typing import Any
 
 from raftlog.checks.detectors.side_effects import is_user_code
+from raftlog.checks.state_access import is_in_codec
 from raftlog.machine.errors import MachineError
 
-_LIBRARY_PACKAGES = ("jepsen_like", "raftlog", "asyncio", "contextlib", "random", "msgspec")
+_LIBRARY_PACKAGES = ("jepsen_like", "raftlog", "asyncio", "collections", "contextlib", "random", "msgspec")
 
 
 @contextmanager
@@ -48,8 +49,11 @@ def describe(error: BaseException) -> str:
     return f"{type(error).__name__}{': ' if message else ''}{message}{f', in {location}' if location else ''}"
 
 
-def describe_fault(error: BaseException, *, changed: bool) -> str:
-    """Format a command's undeclared exception, with advice. `changed` says whether the command changed the state."""
+def describe_fault(error: BaseException, *, changed: bool, alternative: str = "") -> str:
+    """Format a command's undeclared exception, with advice.
+
+    `changed` says whether the command changed the state. `alternative` then ends the advice.
+    """
     name, text = type(error).__name__, describe(error)
     if "during iteration" in text:
         return f"{text}: iterate over a copy, as in list(...)"
@@ -58,7 +62,10 @@ def describe_fault(error: BaseException, *, changed: bool) -> str:
     if isinstance(error, MachineError):
         return f"{text}: declare it, as in @command(errors=[{name}])"
     if changed:
-        return f"{text}: what was changed before stays so on every node; check first, and raise a declared MachineError"
+        return (
+            f"{text}: what was changed before stays so on every node; check first, and raise a declared "
+            f"MachineError{alternative}"
+        )
     if was_raised(error):
         return (
             f"{text}: clients get that as a fault of the state machine; raise a MachineError that errors= "
@@ -90,7 +97,7 @@ def location_of_return(run: Callable[[], object]) -> str:
 
     def trace(frame: FrameType, event: str, about: Any) -> Any:
         nonlocal location
-        if event == "return" and is_user_code(frame):
+        if event == "return" and is_user_code(frame) and not is_in_codec(frame):
             location = _location(frame, frame.f_lineno)
         return trace
 

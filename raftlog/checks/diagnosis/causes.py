@@ -20,9 +20,10 @@ from raftlog.checks.replay import (
     StepTrace,
     apply_in_steps,
     apply_with_hook,
-    encoded_state,
+    state_chunks,
     users_machine,
 )
+from raftlog.checks.state_access import check_storable, is_atomic
 from raftlog.core.entry import Entry
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import difference
@@ -77,7 +78,7 @@ class CauseFinder:
         # `first_change` ignores a state value of 0, so the two outcomes are 1 (restored exactly) and 2 (not).
         def loses(machine: StateMachine) -> int:
             restored = self._make()
-            restored.restore([encoded_state(machine)], machine.version)
+            restored.restore(state_chunks(machine), machine.version)
             return 1 + bool(difference(machine, restored))
 
         return self._first_change(index - 1, lambda replica: replica.apply(self._log[index - 1]), loses)
@@ -87,7 +88,10 @@ class CauseFinder:
 
         def fails(machine: StateMachine) -> int:
             try:
-                self._make().restore([encoded_state(machine)], machine.version)
+                if is_atomic(machine):
+                    check_storable(machine)
+                else:
+                    self._make().restore(state_chunks(machine), machine.version)
             except Exception:  # noqa: BLE001 - whatever the user's capture or restore raises
                 return 2
             return 1
@@ -101,7 +105,7 @@ class CauseFinder:
         """
         with suppress(Exception):
             original, restored = users_machine(self._replay(index)), self._make()
-            restore = partial(restored.restore, list(original.write(original.capture())), original.version)
+            restore = partial(restored.restore, state_chunks(original), original.version)
             statements = trace_statements(restored, restore)
             differences = changes_between(state_leaves(original), state_leaves(restored))
             # Report one difference, preferring a value to a length, with the last statement that mentions its

@@ -31,6 +31,7 @@ from raftlog.checks.replay import (
     outcome_of,
     subclass_for,
 )
+from raftlog.checks.state_access import attribute_values, is_in_codec
 from raftlog.core.entry import Entry
 from raftlog.machine.result import Result
 from raftlog.machine.serialization import split_call
@@ -127,7 +128,11 @@ def state_leaves(machine: StateMachine) -> Leaves:
     with suppress(Exception):  # in the midst of a change
         if isinstance(machine, Machine) and (state := dict(content(machine))):
             return state
-        return {place: text for name, value in vars(machine).items() for place, text in leaves(value, name)}
+        return {
+            place: text
+            for name, value in attribute_values(machine).items()
+            for place, text in leaves(value, name)
+        }
     return {}
 
 
@@ -154,7 +159,8 @@ class _Tracer:
         if not is_user_code(frame) or "<" in (code.co_name[0], code.co_filename[0]):
             return None
         if event not in ("line", "return"):
-            return self.on_event
+            # Reading the state would disturb a transaction that is storing its rows.
+            return None if is_in_codec(frame) else self.on_event
         self._record_changes()
         variables = _variables(frame)
         if frame in self._running:

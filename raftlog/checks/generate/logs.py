@@ -30,6 +30,7 @@ from raftlog.checks.formatting import call_text
 from raftlog.checks.generate.calls import CallGenerator, decode_call
 from raftlog.checks.generate.values import MAX_CONSTANT, leaves_of
 from raftlog.checks.replay import encoded_state, outcome_of, stepped_factory, users_machine
+from raftlog.checks.state_access import attribute_values, is_unstorable, read_states
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.errors import MachineError
@@ -100,6 +101,8 @@ class Coverage(msgspec.Struct):
         commands = [method for method in machine_methods(machine).values() if not method.call.is_query]
         never_succeeded = [method.call.where for method in commands if method.name not in self.answered]
         errors = {error.__name__ for method in commands for error in method.errors}
+        if machine._is_atomic:
+            errors.discard("TableLimitExceeded")  # raftlog declares it
         never_raised = sorted(errors - self.raised.keys())
         return [
             *([f"never returned a value: {', '.join(never_succeeded)}"] if never_succeeded else []),
@@ -283,7 +286,8 @@ class _LogBuilder:
                     _count(self._log.reached.raised, type(method.call.decode_error(result.body)).__name__)
         if self._errors or self._counter.steps > _MAX_LOG_STEPS:
             raise _EndOfLog
-        self._times.add_state(vars(self._machine), START + time)
+        values = read_states([self._machine], partial(attribute_values, self._machine))
+        self._times.add_state(values, START + time)
 
     def _snapshot(self) -> bytes | None:
         try:
@@ -490,7 +494,7 @@ def is_bug(error: Exception) -> bool:
             return "during iteration" in str(error)
         case AttributeError() | TypeError():
             frames = (frame for frame, _ in walk_tb(error.__traceback__))
-            return all(
+            return is_unstorable(error) or all(
                 _PARSERS.isdisjoint(frame.f_code.co_names)
                 for frame in frames
                 if package_of(frame) != "raftlog"

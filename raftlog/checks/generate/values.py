@@ -22,6 +22,8 @@ import msgspec
 from msgspec import inspect as types
 
 from raftlog.checks.generate.patterns import matching_text
+from raftlog.checks.state_access import attribute_values
+from raftlog.machine.inheritance import as_written
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import fields_of_class, is_root_model, rules_of
 from raftlog.machine.values.nodes import JsonType, PydanticClass, TextType, Validated, classes_of
@@ -91,7 +93,7 @@ class KnownValues:
 
     def __init__(self, machine: type[Machine], first: Machine | None = None) -> None:
         """Collect keys and constants. `first` is a fresh instance of the class; None creates one."""
-        self.keys = _by_type(_keys(vars(first or machine())))
+        self.keys = _by_type(_initial_keys(first or machine()))
         self.constants = _by_type(_constants(machine))
         self.results: dict[type, deque[Any]] = {}
 
@@ -429,9 +431,10 @@ def _constants(machine: type[Machine]) -> Iterator[object]:
     for cls in machine.__mro__:
         if cls.__module__.partition(".")[0] in _LIBRARY_PACKAGES:
             continue
-        functions = [getattr(attribute, "function", attribute) for attribute in vars(cls).values()]
+        functions = [as_written(getattr(member, "function", member)) for member in vars(cls).values()]
         for function in functions:
-            if isinstance(function, FunctionType):
+            # An atomic class also has functions of raftlog.
+            if isinstance(function, FunctionType) and not str(function.__module__).startswith("raftlog."):
                 names = [function.__globals__.get(name) for name in function.__code__.co_names]
                 yield from _usable([*_constants_of(function.__code__, function.__doc__), *names])
 
@@ -458,6 +461,14 @@ def _usable(values: Iterable[object]) -> Iterator[object]:
             and " " not in value
         ):
             yield value
+
+
+def _initial_keys(machine: Machine) -> Iterator[object]:
+    """Yield a few keys of each dict and table, and the parts of a table's compound keys."""
+    values = attribute_values(machine)
+    yield from _keys(values)
+    for name in machine._state.table_names if machine._state else ():
+        yield from leaves_of([key for key in values[name] if not isinstance(key, str | int | bytes)])
 
 
 def _keys(state: Mapping[str, object]) -> Iterator[object]:

@@ -20,6 +20,7 @@ from raftlog.machine.applying.faults import (
     may_be_local,
     stops_applying,
 )
+from raftlog.machine.division import unwrapped_class
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
@@ -369,7 +370,7 @@ class CommandRunner:
         return result
 
     def _notify_session_ended(self, session: int) -> None:
-        """Call the state machine's `session_ended`. An exception is only logged, and earlier changes remain."""
+        """Call the state machine's `session_ended`. An exception is only logged."""
         context = self.context
         try:
             binder = self._binder
@@ -415,7 +416,10 @@ class CommandRunner:
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error
         self.may_have_diverged |= may_be_local(error)
-        self._on_fault(FaultReport(self.context.index, ordinal, self.method_of(command), error))
+        is_atomic = getattr(unwrapped_class(type(self.machine)), "_is_atomic", False)
+        self._on_fault(
+            FaultReport(self.context.index, ordinal, self.method_of(command), error, is_rolled_back=is_atomic)
+        )
         return FAULT
 
     def stop(self, command: Command, ordinal: int, error: BaseException) -> ApplyStopped:

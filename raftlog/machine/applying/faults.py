@@ -119,6 +119,8 @@ class FaultReport:
     """Whether a client waits for the result. No client waits for a migration, a timer or the end of a session."""
     timer: str = ""
     """A description of the timer that ran the command; empty if no timer did."""
+    is_rolled_back: bool = False
+    """Whether the command of a caller has changed nothing, because its class is atomic."""
 
     def as_reply(self) -> Result:
         """Return a result FAULT that names the exception and its line, for the callers of a development cluster."""

@@ -201,3 +201,28 @@ class AtomicState(ClassState):
 
     def difference(self, original: object, restored: object) -> str | None:
         return None  # the state is nothing but its bytes
+
+    def first_difference(
+        self, ours: Sequence[bytes], theirs: Sequence[bytes]
+    ) -> tuple[str, object, object] | None:
+        """Return the first attribute or row that differs between two snapshots that fit into memory."""
+        left, right = read_saved(ours), read_saved(theirs)
+        if found := super().first_difference([_encode(left.attributes)], [_encode(right.attributes)]):
+            return found
+        for (head, batches), (_, others) in zip(left.tables, right.tables, strict=True):
+            table = self.tables[head.name]
+            first, second = (
+                dict(row for batch in side for row in zip(*batch, strict=True)) for side in (batches, others)
+            )
+            if differing := first.items() ^ second.items():
+                key = min(differing)[0]
+                here, there = (
+                    table.values.decode(rows[key]) if key in rows else _Missing() for rows in (first, second)
+                )
+                return f"{head.name}[{table.keys.unpack(key)!r}]", here, there
+        return None
+
+
+class _Missing:
+    def __repr__(self) -> str:
+        return "missing"

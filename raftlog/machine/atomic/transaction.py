@@ -163,7 +163,7 @@ class Transaction:
         for table, opened in self._tables.items():
             changes.append((table.rows, changed := []))
             for key, slot in opened.slots.items():
-                if (data := _encoded(table.type, slot)) is not slot.stored:
+                if (data := _encoded(table.type, key, slot)) is not slot.stored:
                     changed.append((key, data))
                     if (size := size + ROW_OVERHEAD + len(key) + len(data or b"")) > limits.MAX_CHANGED_BYTES:
                         self._check_size(table, size)
@@ -205,7 +205,7 @@ class Transaction:
         size = changed_size = changed_rows = 0
         for table, opened in self._tables.items():
             for key, slot in opened.slots.items():
-                data = self._try_encoding(table.type, slot)
+                data = self._try_encoding(table.type, key, slot)
                 size += (row_size := ROW_OVERHEAD + len(key) + len(data or b""))
                 if slot.is_assigned or data is not slot.stored:
                     changed_size, changed_rows = changed_size + row_size, changed_rows + 1
@@ -217,14 +217,14 @@ class Transaction:
             self._estimate = changed_size // changed_rows - ROW_OVERHEAD
         return candidates, size
 
-    def _try_encoding(self, table: TableType, slot: _Slot) -> bytes | None:
+    def _try_encoding(self, table: TableType, key: bytes, slot: _Slot) -> bytes | None:
         """Return a row's present bytes. They are empty for an invalid value, which the call may still correct."""
         if self.mode is Mode.QUERY:
             return slot.stored
         try:
             if slot.is_assigned and slot.value is not ABSENT and self.mode is not Mode.BULK:
                 return table.values.encode(slot.value)  # only the size matters
-            return _encoded(table, slot)
+            return _encoded(table, key, slot)
         except (MemoryError, RecursionError, TableLimitExceeded):
             raise
         except Exception:  # noqa: BLE001 - decoding runs the hooks of the user's classes
@@ -280,11 +280,14 @@ def scan(
         table.loops.discard(loop)
 
 
-def _encoded(table: TableType, slot: _Slot) -> bytes | None:
+def _encoded(table: TableType, key: bytes, slot: _Slot) -> bytes | None:
     """Return the bytes to store for a row, which are `slot.stored` itself if the row is unchanged."""
     if slot.value is ABSENT:
         return None
-    data = table.values.to_store(slot.value, slot.stored)
+    try:
+        data = table.values.to_store(slot.value, slot.stored)
+    except TypeError as error:
+        raise TypeError(f"{error} (the key is {table.keys.unpack(key)!r:.200})") from None
     if len(data) > limits.MAX_ROW_BYTES and data is not slot.stored:
         raise TableLimitExceeded(table.place, "row", len(data), limits.MAX_ROW_BYTES)
     return data

@@ -47,6 +47,9 @@ MIGRATION_ADVICE = "; if an annotation has changed, write a `migrate` (`raftlog 
 class StoredAttribute:
     """The base of the descriptors that stand for the attributes of an atomic class."""
 
+    _default: object
+    """The value in the class body."""
+
 
 class ClassState:
     """Serializes and restores the annotated attributes of one state machine class.
@@ -193,8 +196,11 @@ class ClassState:
             return f"{self._owner}.{stale[0]} is a cached_property, and its state has changed since: make it a property"
         return None
 
-    def first_difference(self, first: bytes, second: bytes) -> tuple[str, object, object] | None:
+    def first_difference(
+        self, ours: Sequence[bytes], theirs: Sequence[bytes]
+    ) -> tuple[str, object, object] | None:
         """Return the name and both values of the first attribute that differs between two snapshots. Order counts."""
+        first, second = b"".join(ours), b"".join(theirs)
         left, right = (
             msgspec.msgpack.decode(snapshot, type=dict[str, msgspec.Raw]) for snapshot in (first, second)
         )

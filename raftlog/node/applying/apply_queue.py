@@ -706,9 +706,8 @@ class CommandReports:
         if fault.ordinal is None:
             return
         if isinstance(error := fault.cause, EmittedTooMuch):
-            reason = (
-                f"it emitted {error.size:,} bytes of events, and {error}; what it had changed before stands"
-            )
+            effect = "it has changed nothing" if fault.is_rolled_back else "what it had changed before stands"
+            reason = f"it emitted {error.size:,} bytes of events, and {error}; {effect}"
             self._explained.append((fault.index, fault.ordinal, refusal(Kind.FAULT, reason)))
         elif self._explains_faults:
             self._explained.append((fault.index, fault.ordinal, fault.as_reply()))

@@ -63,7 +63,7 @@ _ATTACHED_QUERY_SECONDS = 3.0
 """Short, so that a page can still show its other groups."""
 _COMMAND_OUTCOMES = {
     "failed": "The command was rejected, and nothing was changed. ",
-    "fault": "The command failed, and its earlier changes remain. ",
+    "fault": "The command failed. Its changes remain, unless it raised in an atomic class or an SqlMachine. ",
     "unknown": "The command may or may not have run: check before you repeat it. ",
 }
 _MAX_QUERIES = 12

@@ -1,0 +1,146 @@
+"""The same mistakes in a class with a dict, an atomic class with a dict, and a class with a table."""
+
+import os
+import random
+import time
+from collections import defaultdict
+from dataclasses import dataclass, field
+
+from raftlog import Context, Machine, MachineError, Table, command, query
+
+SEEN: list[str] = []
+
+
+class SoldOut(MachineError):
+    pass
+
+
+@dataclass
+class Item:
+    count: int = 0
+    tags: list[str] = field(default_factory=list)
+
+    def __post_init__(self):
+        self.tags = list(self.tags)
+
+
+class Plain(Machine):
+    items: dict[str, Item]
+
+    def __init__(self):
+        self.items = {f"item-{n}": Item() for n in range(8)}
+
+    @command
+    def clock(self, key: str) -> None:
+        self.items[key].count = time.time_ns()
+
+    @command
+    def chance(self, key: str) -> None:
+        self.items[key].count = random.getrandbits(20)
+
+    @command
+    def hash_order(self, key: str) -> None:
+        self.items[key].tags = list(set("abcdefghij"))
+
+    @command
+    def outside(self, key: str) -> None:
+        SEEN.append(key)
+        self.items[key].count = len(SEEN)
+
+    @command
+    def wrong_value(self, key: str) -> None:
+        self.items[key].count = key
+        self.items[key].tags.clear()
+
+    @command
+    def wrong_key(self, key: str) -> None:
+        self.items[len(key)] = Item()
+
+    @command
+    def misspelt(self, key: str) -> None:
+        self.items[key].cuont = 1
+
+    @command
+    def unannotated(self, key: str) -> None:
+        self.last = key
+
+    @command
+    def wrong_result(self, key: str) -> str:
+        self.items[key].count += 1
+        return self.items[key].count
+
+    @command
+    def missing(self, key: str) -> None:
+        self.items.pop(key * 2)
+
+    @command
+    def negative(self, key: str) -> None:
+        self.items[key].count -= 1
+
+    @command(errors=[SoldOut])
+    def raises_late(self, key: str) -> None:
+        self.items[key].count += 1
+        raise SoldOut
+
+
+class Atomic(Plain, atomic=True):
+    pass
+
+
+class Tabled(Plain):
+    items: Table[str, Item]
+
+
+def none_negative(machines):
+    return all(item.count >= 0 for machine in machines for item in machine.items.values())
+
+
+class PlainLimit(Machine):
+    limit: int = int(os.environ.get("TWINS_LIMIT", "5"))
+
+    @command
+    def read(self) -> int:
+        return self.limit
+
+
+class AtomicLimit(PlainLimit, atomic=True):
+    pass
+
+
+class TabledLimit(AtomicLimit):
+    items: Table[str, int]
+    limit: int = int(os.environ.get("TWINS_LIMIT", "6"))
+
+
+class AtomicShop(Machine, atomic=True):
+    """Correct only because it is atomic."""
+
+    items: dict[str, Item]
+    sales: defaultdict[str, int]
+    last: Item | None = None
+
+    def __init__(self):
+        self.items = {f"item-{n}": Item(3) for n in range(20)}
+        self.sales = defaultdict(int)
+
+    @command(errors=[SoldOut])
+    def sell(self, context: Context, key: str) -> int:
+        item = self.last = self.items.setdefault(key, Item())
+        item.count -= 1
+        self.sales[key] += 1
+        if item.count < 0:
+            raise SoldOut
+        return item.count
+
+    @query
+    def count(self, key: str) -> int:
+        return self.items.setdefault(key, Item()).count
+
+
+class TabledShop(AtomicShop):
+    items: Table[str, Item]
+
+
+def is_balanced(shops):
+    """Also adds keys to `sales`, which must not reach the state."""
+    return all(item.count + shop.sales[key] == 3 for shop in shops for key, item in shop.items.items())
