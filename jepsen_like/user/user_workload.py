@@ -96,6 +96,7 @@ class UserWorkload:
 
     def add_class(self, world: "World", machine: type[StateMachine]) -> int:
         """Make a new version of the user's class available to the nodes, and return its index."""
+        self._is_atomic &= is_atomic(machine())
         monitored = monitored_successor(machine, self._report, allow_faults=self.code.machine_faults)
         for group in world.live_groups[1:] if self.code.shards else [world.first]:
             self.entries_of_first_class.setdefault(group.id, len(group.checker.log))

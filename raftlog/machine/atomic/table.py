@@ -83,7 +83,10 @@ class Table(Generic[K, V], MutableMapping[K, V]):
 
     def __setitem__(self, key: K, value: V) -> None:
         store, table = self._parts
-        packed = table.type.keys.pack(key)
+        try:
+            packed = table.type.keys.pack(key)
+        except TypeError as error:
+            raise TypeError(f"{table.type.place}: {error}") from None
         if (size := len(packed) - 1) > MAX_KEY_BYTES:
             raise TableLimitExceeded(table.type.place, "key", size, MAX_KEY_BYTES)
         store.transaction.set(table, packed, value)

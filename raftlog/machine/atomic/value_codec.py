@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -140,15 +141,28 @@ def _object_check(
         (field.name, check) for field, check in zip(node.fields, inner, strict=True) if check is not None
     ]
     # A hook sets its further attributes again at each fetch, and the codec of models has its own check.
-    has_hook = hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
-    takes_any_name = type(node) is shapes.DataclassType and bool(cls.__dictoffset__) and not has_hook
+    hook = getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
+    names = names.union(getattr(getattr(hook, "__code__", None), "co_names", ()))
+    takes_any_name = type(node) is shapes.DataclassType and bool(cls.__dictoffset__)
+    own_codec = cache(lambda: codec_of(node, STATE))
+
+    def is_set_by_hook(value: Any, name: str) -> bool:
+        if hook is None:
+            return False
+        codec = own_codec()
+        return name in vars(codec.decode(codec.encode(value)))
 
     def check_object(value: Any) -> None:
         if not isinstance(value, cls):
             return
         if takes_any_name and type(value) is cls and not names.issuperset(vars(value)):
             for name in vars(value):
-                if name not in names and not hasattr(cls, name) and not name.startswith("__"):
+                if (
+                    name not in names
+                    and not hasattr(cls, name)
+                    and not name.startswith("__")
+                    and not is_set_by_hook(value, name)
+                ):
                     raise TypeError(f"{cls.__name__} has no field {name!r}: annotate it, or correct the name")
         for name, check in nested:
             check(getattr(value, name, None))

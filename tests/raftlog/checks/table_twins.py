@@ -22,6 +22,10 @@ class Item:
 
     def __post_init__(self):
         self.tags = list(self.tags)
+        self._derive()
+
+    def _derive(self):
+        self.kind = "item"
 
 
 class Plain(Machine):
@@ -36,7 +40,7 @@ class Plain(Machine):
 
     @command
     def chance(self, key: str) -> None:
-        self.items[key].count = random.getrandbits(20)
+        self.items[key].count = random.getrandbits(20)  # noqa: TID251
 
     @command
     def hash_order(self, key: str) -> None:

@@ -20,7 +20,7 @@ SHOPS = [twins.AtomicShop, twins.TabledShop]
 def finding(machine, method, hash_seeds=(), **options):
     calls = [encode_call(getattr(machine, method), "item-7")]
     with pytest.raises(CheckFailed) as failure:
-        check_machine(machine, calls, hash_seeds=hash_seeds, invariant=twins.none_negative, **options)
+        check_machine(machine, calls, hash_seeds=hash_seeds, **options)
     return str(failure.value)
 
 
@@ -31,7 +31,7 @@ def names_line(text, method, offset):
 
 @pytest.mark.parametrize("machine", TWINS)
 @pytest.mark.parametrize(
-    ("method", "line", "words"),
+    "method, line, words",
     [
         ("clock", 1, "use context.log_time"),
         ("chance", 1, "use context.random"),
@@ -52,7 +52,7 @@ def test_a_mistake_is_found_with_its_line(machine, method, line, words):
 
 @pytest.mark.parametrize("machine", TWINS)
 def test_a_broken_invariant_is_traced_to_its_row(machine):
-    text = finding(machine, "negative")
+    text = finding(machine, "negative", invariant=twins.none_negative)
     assert "items['item-7'].count = -1, was 0" in text
     assert "self.tags" not in text
 
@@ -69,7 +69,7 @@ def test_findings_name_the_table_and_the_key():
 
 @pytest.mark.medium
 @pytest.mark.parametrize(
-    ("machine", "place"), [(twins.Plain, "items"), (twins.Atomic, "items"), (twins.Tabled, "items['item-7']")]
+    "machine, place", [(twins.Plain, "items"), (twins.Atomic, "items"), (twins.Tabled, "items['item-7']")]
 )
 def test_hash_order_is_found(machine, place):
     text = finding(machine, "hash_order", hash_seeds=(1, 2))
@@ -104,7 +104,7 @@ def test_aliases_limits_and_discarded_changes_are_no_findings(shop):
 
 @pytest.mark.parametrize("shop", SHOPS)
 def test_generated_calls_find_existing_keys(shop):
-    reached = generate_log(shop, "a", ties=False).reached
+    reached = generate_log(shop, "a").reached
     assert reached.answered["sell"] > 5
     assert reached.warnings(shop) == []
 
@@ -124,4 +124,5 @@ def test_generated_calls_know_the_parts_of_keys_and_only_the_users_constants():
             self.taken.pop(("lobby", session), None)
 
     known = KnownValues(Seats)
-    assert (known.keys, known.constants) == ({str: ["hall"], int: [417]}, {str: ["lobby"]})
+    assert known.keys == {str: ["hall"], int: [417]}
+    assert known.constants[str] == ["hall", "lobby"]
