@@ -23,7 +23,7 @@ from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import without_marks
-from raftlog.machine.saving.strategy import choose_state
+from raftlog.machine.saving.strategy import choose_state, detect_tables
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.deferred_imports import with_deferred_imports
@@ -367,6 +367,11 @@ class Machine(StateMachine):
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         """Restore the annotated attributes. Attributes that the snapshot lacks keep their initial values."""
+        has_tables, chunks = detect_tables(chunks)
+        if has_tables and not self._is_atomic:
+            from raftlog.machine.atomic.state import with_tables_as_dicts
+
+            chunks = with_tables_as_dicts(chunks, self._attributes.saved_types)
         self._attributes.restore(self, chunks)
 
 

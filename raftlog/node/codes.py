@@ -3,7 +3,7 @@
 Real nodes run earlier code in helper processes (`raftlog.upgrade.stored_codes`).
 """
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -61,8 +61,8 @@ class Codes(Protocol):
         """Note that the node's code runs a group now."""
         ...
 
-    async def keep_dropped(self, group: GroupId, index: Index, attributes: bytes) -> str:
-        """Store the attributes from before a switch that drops some of them, and return where. Raises OSError."""
+    def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
+        """Store the attributes from before a switch that drops some, and return where. Blocks, and raises OSError."""
         ...
 
 

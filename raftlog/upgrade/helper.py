@@ -17,13 +17,15 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
-from queue import SimpleQueue
+from queue import Queue, SimpleQueue
 from typing import Any, TypeVar
 
 import msgspec
 
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progress, Setup
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
@@ -310,6 +312,29 @@ class _ParentsUndo(Undo):
         return int(self._call("timer_number", original))
 
 
+class _Restoring:
+    """Rebuilds a state in a thread while its pieces arrive, because a snapshot may be larger than memory."""
+
+    def __init__(self, applier: Applier) -> None:
+        self.pieces = Queue[bytes | SharedFile | None](maxsize=1)
+        """The stream, which ends with None."""
+        thread = one_thread_executor("restore")
+        self.state = thread.submit(self._rebuild, applier)
+        thread.shutdown(wait=False)
+
+    def _rebuild(self, applier: Applier) -> RestoredState:
+        pieces = self._arriving()
+        try:
+            return applier.rebuild(pieces)
+        finally:
+            for _ in pieces:  # or the sender would wait for ever
+                pass
+
+    def _arriving(self) -> Iterator[bytes | SharedFile]:
+        while (piece := self.pieces.get()) is not None:
+            yield piece
+
+
 class _States:
     """The states of one process, by handle."""
 
@@ -317,7 +342,7 @@ class _States:
         self._undo = undo
         self._make: Callable[[], StateMachine] | None = None
         self._states: dict[int, OldState] = {}
-        self._received: dict[int, list[bytes | SharedFile]] = {}
+        self._restoring: dict[int, _Restoring] = {}
         self._writing: dict[int, Iterator[bytes | SharedFile]] = {}
         self._sent_files: dict[int, list[SharedFile]] = {}
         """The files of the last written snapshot, which exist only as long as these objects."""
@@ -329,10 +354,7 @@ class _States:
                 self._make = self._make or _load(request)
                 self._states[handle] = OldState(self._make, request.setup)
             case _Restore():
-                self._received.setdefault(handle, []).extend(piece.unpack() for piece in request.pieces)
-                if request.is_last:
-                    self._states[handle].restore(self._received.pop(handle))
-                    gc.freeze()  # a full collection would prolong the pause of a crossing
+                self._restore(request)
             case _Apply():
                 self._writing.pop(handle, None)
                 return self._states[handle].apply(request.entries, request.digested)
@@ -345,11 +367,23 @@ class _States:
             case _Write():
                 return self._next_pieces(handle, is_first=request.is_first)
             case _Close():
-                for table in (self._received, self._writing, self._sent_files):
+                if (restoring := self._restoring.pop(handle, None)) is not None:
+                    restoring.pieces.put(None)
+                for table in (self._writing, self._sent_files):
                     table.pop(handle, None)
                 if (state := self._states.pop(handle, None)) is not None:
                     state.close()
         return None
+
+    def _restore(self, request: _Restore) -> None:
+        state = self._states[handle := request.handle]
+        restoring = self._restoring[handle] = self._restoring.get(handle) or _Restoring(state.applier)
+        for piece in request.pieces:
+            restoring.pieces.put(piece.unpack())
+        if request.is_last:
+            self._restoring.pop(handle).pieces.put(None)
+            state.install(restoring.state.result())
+            gc.freeze()  # a full collection would prolong the pause of a crossing
 
     def _next_pieces(self, handle: int, *, is_first: bool) -> list[_Piece]:
         if is_first:

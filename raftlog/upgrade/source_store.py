@@ -13,6 +13,7 @@ to its groups, and marks them as run once the class has passed its checks and is
 import os
 import re
 import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from copy import copy
 from difflib import SequenceMatcher
@@ -38,6 +39,7 @@ _INDEX = "class.json"
 _LAST_RUN = "last-run"
 _FINGERPRINT = re.compile("[0-9a-f]{16}")
 _UNFINISHED = "unfinished"
+_UNSYNCED_BYTES = 8 << 20
 _MAX_CLASSES = 5
 """The max number of stored classes. The least recently run class is removed first."""
 _SCRIPT = "__stored_main__"
@@ -260,13 +262,17 @@ def find_stored_code(directory: Path, group: GroupId, code: Code) -> tuple[Path,
     return None
 
 
-def store_dropped(directory: Path, group: GroupId, index: Index, attributes: bytes) -> Path:
+def store_dropped(directory: Path, group: GroupId, index: Index, attributes: Iterable[bytes]) -> Path:
     """Store the attributes from before a switch, remove the oldest such files, and return the file. Raises OSError."""
     folder, mode = _folder_of(directory, group), directory.stat().st_mode & 0o777
     folder.mkdir(mode=mode, exist_ok=True)
     file = folder / f"dropped-{index:012}.msgpack"
     file.unlink(missing_ok=True)
-    _write_file(file, attributes, mode)
+    try:
+        _write_file(file, attributes, mode)
+    except BaseException:
+        file.unlink(missing_ok=True)
+        raise
     _sync_folders(folder)
     for old in sorted(folder.glob("dropped-*.msgpack"))[:-_MAX_CLASSES]:
         old.unlink()
@@ -337,11 +343,16 @@ def remove_ended_code(directory: Path, listed: GroupList, node: NodeId) -> None:
                 shutil.rmtree(folder, ignore_errors=True)
 
 
-def _write_file(file: Path, content: bytes, mode: int) -> None:
+def _write_file(file: Path, content: bytes | Iterable[bytes], mode: int) -> None:
     """Create and sync a file with the permissions of the data directory, less the execute bits."""
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode & 0o666)
     with open(descriptor, "wb") as target:
-        target.write(content)
+        synced = 0
+        for piece in [content] if isinstance(content, bytes) else content:
+            target.write(piece)
+            if target.tell() > synced + _UNSYNCED_BYTES:  # dirty pages would delay the syncs of the Raft log
+                sync_file(descriptor)
+                synced = target.tell()
         target.flush()
         sync_file(descriptor)
 

@@ -1,7 +1,7 @@
 """`StoredCodes`: the `Codes` port of a real node, which runs earlier code from the sources in its data directory."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -70,5 +70,5 @@ class StoredCodes:
         async with self._storing:
             await asyncio.to_thread(self._on_in_force, group)
 
-    async def keep_dropped(self, group: GroupId, index: Index, attributes: bytes) -> str:
-        return str(await asyncio.to_thread(store_dropped, self._directory, group, index, attributes))
+    def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
+        return str(store_dropped(self._directory, group, index, attributes))

@@ -46,6 +46,6 @@ class HostCodes:
     async def on_in_force(self, group):
         pass
 
-    async def keep_dropped(self, group, index, attributes):
-        self.dropped.append(attributes)
+    def keep_dropped(self, group, index, attributes):
+        self.dropped.append(b"".join(attributes))
         return "the test's list"

@@ -4,6 +4,7 @@ Each `Applier` has one `ClassVersions` for the user's state machine.
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -34,7 +36,7 @@ class ClassVersions:
     def __init__(self, make: Callable[[], StateMachine], folder: Path | None = None) -> None:
         """Collect the classes. `make` creates an instance of the newest; instances keep their files in `folder`."""
         self.make = make
-        self._folder = folder
+        self.folder = folder
         self.initial_attributes: dict[type, Mapping[str, object]] = {}
         """The attributes that a new instance of each class has."""
         newest = self._create(make)
@@ -67,6 +69,13 @@ class ClassVersions:
         _reach_version(machine, version)
         return machine
 
+    def class_at(self, version: int) -> type[StateMachine]:
+        """Return the class that runs at this command version."""
+        machine = self.newest
+        while machine.version > version and machine._predecessor is not None:
+            machine = machine._predecessor
+        return machine
+
     def migrate(self, machine: StateMachine, version: int, level: int = LEVEL) -> StateMachine:
         """Migrate `machine` to the class for this command version. Return `machine` itself if its class stays.
 
@@ -86,13 +95,22 @@ class ClassVersions:
             for make in successors:
                 old, migrated = migrated, self._create(make)
                 _reach_feature_level(migrated, level)
-                migrated._succeed(old)
+                try:
+                    migrated._succeed(old)
+                    if _has_tables(migrated):
+                        migrated.capture()  # rejects an attribute that is not set, or not annotated
+                except BaseException:
+                    # The exception's frames would keep the files. SQL classes share one file, which must stay.
+                    for unused in (old, migrated):
+                        if unused is not machine and _has_tables(unused):
+                            discard_machine(unused)
+                    raise
             _reach_version(migrated, version)
             # A state that no snapshot can hold would stop compaction, and no later code could take it over.
             if successors and level >= MIGRATES_ATOMICALLY and not isinstance(migrated, KeepsFiles):
                 _copy_state(migrated, self._create(successors[-1]), version)
 
-        if not successors or level < MIGRATES_ATOMICALLY:
+        if not successors or (level < MIGRATES_ATOMICALLY and not getattr(machine, "_is_atomic", False)):
             migrate_from(machine)
         elif isinstance(machine, MigratesInTransaction):
             machine.migrate_in_transaction(partial(migrate_from, machine))
@@ -110,8 +128,8 @@ class ClassVersions:
         machine = make()
         if getattr(type(machine), "_saving_bases", ()):
             self.initial_attributes[type(machine)] = attributes_of(machine)
-        if self._folder is not None and isinstance(machine, KeepsFiles):
-            machine.use_scratch_folder(self._folder)
+        if self.folder is not None and isinstance(machine, KeepsFiles):
+            machine.use_scratch_folder(self.folder)
         return machine
 
     def _factory_index(self, version: int) -> int:
@@ -122,6 +140,17 @@ class ClassVersions:
             if class_version <= version
         ]
         return eligible[-1] if eligible else 0
+
+
+def discard_machine(machine: StateMachine) -> None:
+    """Remove the files of an instance that will not be used."""
+    if isinstance(machine, KeepsFiles):
+        with suppress(*USER_ERRORS):  # the next start empties the folder
+            machine.remove_scratch_files()
+
+
+def _has_tables(machine: StateMachine) -> bool:
+    return machine._state is not None and bool(machine._state.table_names)
 
 
 def _copy_state(source: StateMachine, target: StateMachine, version: int) -> StateMachine:

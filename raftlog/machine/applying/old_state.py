@@ -15,11 +15,11 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
-from raftlog.machine.applying.group_state import StateView
+from raftlog.machine.applying.group_state import RestoredState, StateView
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes, digest_for_mark
 from raftlog.machine.event import Emitted
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_machine import StateMachine
@@ -86,8 +86,12 @@ class OldState:
 
     def restore(self, pieces: Iterable[bytes | SharedFile]) -> None:
         """Replace the state with that of a snapshot."""
+        self.install(self.applier.rebuild(pieces))
+
+    def install(self, state: RestoredState) -> None:
+        """Replace the state with a state that the applier has rebuilt."""
         self._view = None
-        self.applier.restore(pieces)
+        self.applier.install(state)
 
     def apply(self, entries: Sequence[Entry], digested: Sequence[Index] = ()) -> Progress:
         """Apply entries, up to the first that is refused. Digest the attributes after the indexes in `digested`."""
@@ -122,10 +126,10 @@ class OldState:
 
     def write(self) -> Iterator[bytes | SharedFile]:
         """Return the stream of a snapshot of the current state."""
-        return self.applier.write_shared(self._view or self.applier.capture())
+        view, self._view = self._view, None  # a view of a file can be written only once
+        return self.applier.write_shared(view or self.applier.capture())
 
     def close(self) -> None:
         """Remove the state's files."""
         self._view = None
-        if isinstance(machine := self.applier.machine, KeepsFiles):
-            machine.remove_scratch_files()
+        discard_machine(self.applier.machine)

@@ -1,30 +1,40 @@
 """`Takeover`: restores a snapshot of other code with this class, and checks that the state has lost nothing.
 
 A node takes over twice: in a rehearsal, and again while commands wait for the switch. The second time, it decodes and
-checks only the rows of dicts and lists whose bytes have changed.
+checks only the rows of dicts, lists and tables whose bytes have changed. Tables are streamed.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from itertools import chain, repeat
-from typing import Any, NamedTuple, get_origin
+from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
 
 import msgspec
 
+from raftlog.core.deployment import StoredNames
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.applying.stored_names import MovedNames
-from raftlog.machine.division import unwrapped_machine
+from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
-from raftlog.machine.saving.attributes import ClassState
+from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
+from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader, write_stream
+from raftlog.machine.saving.strategy import detect_tables
+from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader, write_stream
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import UNSET_KEY
 from raftlog.util.text import describe_error
+
+if TYPE_CHECKING:
+    from raftlog.machine.applying.table_takeover import TableTakeover
+    from raftlog.machine.atomic.rows import Batch
+    from raftlog.machine.atomic.state import TableHead
 
 _MAX_SHOWN = 60
 """The max characters of a value in a message."""
@@ -44,8 +54,23 @@ class TakenOver(NamedTuple):
     state: RestoredState
     dropped: Sequence[str]
     """The attributes and fields that the class no longer has, and the losses that an operator has accepted."""
-    old_attributes: bytes
-    """The attributes as the other code has written them, if any were `dropped`: a MessagePack map."""
+    affected_tables: Collection[str]
+    """The tables that have lost something."""
+
+    def old_attributes(self, pieces: Iterable[bytes | SharedFile]) -> Iterator[bytes]:
+        """Read the snapshot's stream again, and yield its attributes and affected tables as one MessagePack map."""
+        if (saving := unwrapped_machine(self.state.machine)._state) is None or not saving.by_name:
+            return
+        reader = StreamReader(pieces)
+        reader.head()
+        for _ in reader.parts():  # the built-in tables
+            pass
+        has_tables, chunks = detect_tables(reader.parts())
+        if has_tables:
+            from raftlog.machine.atomic.state import with_tables_as_dicts
+
+            chunks = with_tables_as_dicts(chunks, dict.fromkeys(self.affected_tables))
+        yield from chunks
 
 
 class _Rows(NamedTuple):
@@ -64,8 +89,20 @@ class Takeover:
         self._accepts_loss = accepts_loss
         self._rows: dict[str, _Rows] = {}
         """The rows of the last state, by attribute. No command may have run on that state."""
-        self._class_version = 0
+        self._tables: TableTakeover | None = None
+        self._writer: tuple[int, StoredNames] | None = None
+        """The class version and the names of the code that has written the remembered rows."""
+        self._moved: MovedNames | None = None
         self._dropped: dict[str, None] = {}
+        self._affected: set[str] = set()
+        self._table = ""
+        """The table that is being checked."""
+
+    def rehearse(self, pieces: Iterable[bytes | SharedFile]) -> TakenOver:
+        """Check a snapshot's stream as `restore` does, and prepare for that call. The state is not usable."""
+        taken = self._restore(pieces, is_rehearsal=True)
+        discard_machine(taken.state.machine)
+        return taken
 
     def restore(self, pieces: Iterable[bytes | SharedFile]) -> TakenOver:
         """Restore a snapshot's stream. The result shares objects with earlier results, so use only the last one.
@@ -74,18 +111,37 @@ class Takeover:
             SnapshotRefused: the class cannot restore the snapshot.
             StateLost: the class would lose or change a value, a pending timer or an unhandled event.
         """
-        attributes, saving = b"", unwrapped_machine(self._applier.machine)._state
-        if isinstance(saving, ClassState) and saving.by_name:
-            state, attributes = self._restore_attributes(pieces)
-        else:  # only the class knows what its bytes mean
-            state = self._applier.rebuild(pieces)
-        self._applier.run_isolated(self._check_meaning, state)
-        return TakenOver(state, list(self._dropped), attributes if self._dropped else b"")
+        return self._restore(pieces, is_rehearsal=False)
+
+    def _restore(self, pieces: Iterable[bytes | SharedFile], *, is_rehearsal: bool) -> TakenOver:
+        applier, (head, pieces) = self._applier, _peek_head(pieces)
+        version, names = writer = (
+            head.machines[-1][1],
+            () if head.deployment is None else head.deployment.names,
+        )
+        if writer != self._writer:
+            self._writer, self._rows, self._tables = writer, {}, None
+            self._moved = MovedNames(names, applier.class_versions.newest) if names else None
+        saving = unwrapped_class(applier.class_versions.class_at(version))._state
+        with ExitStack() as on_failure:
+            on_failure.callback(setattr, self, "_tables", None)
+            if saving is not None and saving.by_name:
+                state = self._restore_by_name(pieces, saving, on_failure, is_rehearsal=is_rehearsal)
+            else:  # only the class knows what its bytes mean
+                state = self._rebuild(pieces, on_failure)
+            applier.run_isolated(self._check_meaning, state)
+            on_failure.pop_all()
+        return TakenOver(state, list(self._dropped), sorted(self._affected - {""}))
+
+    def _rebuild(self, pieces: Iterable[bytes | SharedFile], on_failure: ExitStack) -> RestoredState:
+        state = self._applier.rebuild(pieces)
+        on_failure.callback(discard_machine, state.machine)
+        return state
 
     def _check_meaning(self, state: RestoredState) -> None:
         """Check that the class decodes pending timers and unhandled events, and reads no name as another."""
         machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
-        values = [getattr(machine, name, None) for name in (machine._state.names if machine._state else ())]
+        values = [getattr(machine, name, None) for name in _attribute_names(machine)]
         for timer in state.tables.timers.in_order():
             if problem := machine.check(timer.call):
                 self._lose(f"a pending timer would fail: {problem}")
@@ -101,30 +157,120 @@ class Takeover:
                     self._lose(
                         f"an unhandled event {event.kind} would never reach {name}: {describe_error(error)}"
                     )
-        if state.deployment is not None and (
-            problem := MovedNames(state.deployment.names, newest).find(values)
-        ):
+        self._check_names(values)
+
+    def _check_names(self, values: Iterable[object]) -> None:
+        if self._moved is not None and (problem := self._moved.find(values)):
             self._lose(f"a stored {problem}")
 
-    def _restore_attributes(self, pieces: Iterable[bytes | SharedFile]) -> tuple[RestoredState, bytes]:
-        pieces = list(pieces)
+    def _restore_by_name(
+        self,
+        pieces: Iterable[bytes | SharedFile],
+        saving: ClassState,
+        on_failure: ExitStack,
+        *,
+        is_rehearsal: bool,
+    ) -> RestoredState:
         reader = StreamReader(pieces)
-        head, tables, content = reader.head(), list(reader.parts()), b"".join(reader.parts())
-        reader.end()
+        head, built_in = reader.head(), list(reader.parts())
+        had_tables, parts = detect_tables(reader.parts())
+        tables: Iterable[tuple[TableHead, Iterator[Batch]]] = ()
+        old: Mapping[str, msgspec.Raw]
+        if had_tables:
+            from raftlog.machine.atomic.state import read_saved
+
+            try:
+                old, tables = read_saved(parts)
+            except ValueError as error:
+                raise SnapshotRefused(str(error)) from error
+        else:
+            chunks = list(parts)
+            reader.end()
+            try:
+                old = _attributes_in(b"".join(chunks))
+            except ValueError:  # the other code had its own `write`
+                return self._rebuild(write_stream(head, (built_in, chunks)), on_failure)
+            del chunks
+        dicts = {name: raw for name, raw in old.items() if name in saving.table_names}
+        attributes = {name: raw for name, raw in old.items() if name not in dicts}
+        state = self._restore_attributes(head, built_in, attributes, on_failure)
+        if had_tables or dicts:
+            machine = unwrapped_machine(state.machine)
+            self._applier.run_isolated(
+                lambda: self._restore_tables(machine, saving, dicts, tables, is_rehearsal=is_rehearsal)
+            )
+        if had_tables:
+            if next(parts, None) is not None:
+                raise SnapshotRefused("the snapshot is damaged: chunks follow its tables")
+            reader.end()
+        return state
+
+    def _restore_tables(
+        self,
+        machine: StateMachine,
+        saving: ClassState,
+        dicts: Mapping[str, msgspec.Raw],
+        tables: "Iterable[tuple[TableHead, Iterator[Batch]]]",
+        *,
+        is_rehearsal: bool,
+    ) -> None:
+        """Add the `dicts` that become tables, and the snapshot's `tables`, to a state with all other attributes."""
+        from raftlog.machine.applying.table_takeover import TableTakeover
+        from raftlog.machine.atomic.conversion import encode_as_dict
+
+        loader = self._tables = self._tables or TableTakeover(self._applier.class_versions.folder)
         try:
-            old = _attributes_in(content)
-        except ValueError:  # the other code had its own `write`
-            return self._applier.rebuild(pieces), b""
-        if head.machines[1][1] != self._class_version:
-            self._class_version, self._rows = head.machines[1][1], {}
+            for name, raw in dicts.items():
+                self._table = name
+                loader.load(machine, name, raw, self, is_rehearsal=is_rehearsal)
+            for head, batches in tables:
+                name = self._table = head.name
+                if name in saving.table_names:
+                    loader.load(machine, name, (head.signature, batches), self, is_rehearsal=is_rehearsal)
+                elif name in saving.names:
+                    rows = encode_as_dict(head.totals.rows, batches, saving.saved_types[name])
+                    old = {name: msgspec.Raw(b"".join(rows))}
+                    saving.restore(machine, [_encode(old)])
+                    self._compare(old, machine)
+                    self._check_names([getattr(machine, name)])
+                else:
+                    self._drop(f"{machine.name}.{name}")
+        except (StateLost, SnapshotRefused, OldCodeUnusable, MemoryError, OSError):
+            raise
+        except USER_ERRORS as error:
+            reason = describe_error(error).removesuffix(MIGRATION_ADVICE)
+            raise SnapshotRefused(
+                f"{machine.name}.{self._table} could not restore its rows: {reason}{MIGRATION_ADVICE}"
+            ) from error
+        finally:
+            self._table = ""
+
+    def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None:
+        """Check a row of the table at `place`, whose value was stored as `old` and will be stored as `new`."""
+        if new is not old:
+            self._compare_values(_decode(old), _decode(new), value, f"{place}[...]")
+        self._check_names((key, value))
+
+    def check_key(self, place: str, old: bytes, new: bytes) -> None:
+        """Check a key of a dict that the table at `place` encodes differently."""
+        if _decode(old) != _decode(new):
+            self._lose(f"{place} would lose the key {_shown(_decode(old))}")
+
+    def _restore_attributes(
+        self,
+        head: SnapshotHead,
+        built_in: Sequence[bytes],
+        old: dict[str, msgspec.Raw],
+        on_failure: ExitStack,
+    ) -> RestoredState:
         rows = {name: found for name, raw in old.items() if (found := _rows_in(raw)) is not None}
         changed = {name: self._changed_keys(name, rows[name]) for name in self._rows.keys() & rows.keys()}
         reduced = old | {name: _selected(old[name], rows[name], keys) for name, keys in changed.items()}
-        state = self._applier.rebuild(write_stream(head, (tables, [_encode(reduced)])))
+        state = self._rebuild(write_stream(head, (built_in, [_encode(reduced)])), on_failure)
         self._applier.run_isolated(self._compare, reduced, machine := unwrapped_machine(state.machine))
         if not self._applier.run_isolated(self._merge_rows, machine, rows, changed):
-            return self._restore_attributes(pieces)
-        return state, content
+            return self._restore_attributes(head, built_in, old, on_failure)
+        return state
 
     def _changed_keys(self, name: str, rows: Mapping[Any, msgspec.Raw]) -> list[Any]:
         earlier = self._rows[name].encoded.get
@@ -160,14 +306,17 @@ class Takeover:
 
     def _compare(self, old: Mapping[str, msgspec.Raw], machine: StateMachine) -> None:
         """Encode the restored state again, and compare it with the attributes that it came from."""
+        assert machine._state is not None, "the class saves its attributes by name"
         try:
-            new = _attributes_in(b"".join(machine.write(machine.capture())))
+            new = _attributes_in(
+                b"".join(machine._state.encode_attributes(machine, _attribute_names(machine)))
+            )
         except USER_ERRORS as error:
             raise SnapshotRefused(f"{machine.name} cannot save it: {describe_error(error)}") from error
         for name, before in old.items():
             path = f"{machine.name}.{name}"
             if name not in new:
-                self._dropped[path] = None
+                self._drop(path)
             elif before != new[name]:
                 self._compare_values(_decode(before), _decode(new[name]), getattr(machine, name, None), path)
 
@@ -179,10 +328,10 @@ class Takeover:
             for name, before in old.items():
                 if name == UNSET_KEY:  # lists fields, and so changes with them
                     continue
-                if name in new:
+                if name not in new:
+                    self._drop(f"{path}.{name}")
+                elif before != new[name]:
                     self._compare_values(before, new[name], getattr(value, str(name), None), f"{path}.{name}")
-                else:
-                    self._dropped[f"{path}.{name}"] = None
         elif type(old) is dict and type(new) is dict and isinstance(value, Mapping):
             for (key, before), after, row in zip(old.items(), new.values(), value.values(), strict=False):
                 if key not in new:
@@ -197,7 +346,7 @@ class Takeover:
             for before, after, item in zip(old, new, items, strict=False):
                 self._compare_values(before, after, item, f"{path}[...]")
             if len(new) < len(old) and is_object:
-                self._dropped[f"the last fields of {path}"] = None
+                self._drop(f"the last fields of {path}")
             elif len(new) < len(old):
                 self._lose(f"{path} would keep only {len(new):,} of its {len(old):,} items")
         elif old == old:
@@ -206,13 +355,35 @@ class Takeover:
     def _lose(self, problem: str) -> None:
         if not self._accepts_loss:
             raise StateLost(problem)
-        self._dropped[problem.partition(" would ")[0]] = None
+        self._drop(problem.partition(" would ")[0])
+
+    def _drop(self, what: str) -> None:
+        self._dropped[what] = None
+        self._affected.add(self._table)
+
+
+def _peek_head(pieces: Iterable[bytes | SharedFile]) -> tuple[SnapshotHead, Iterator[bytes | SharedFile]]:
+    """Return the head of a stream, and the whole stream."""
+    rest, seen = iter(pieces), list[bytes | SharedFile]()
+
+    def remembered() -> Iterator[bytes | SharedFile]:
+        for piece in rest:
+            seen.append(piece)
+            yield piece
+
+    return StreamReader(remembered()).head(), chain(seen, rest)
+
+
+def _attribute_names(machine: StateMachine) -> list[str]:
+    """Return the names of the saved attributes that are not tables."""
+    state = machine._state
+    return [] if state is None else [name for name in state.names if name not in state.table_names]
 
 
 def _has_independent_rows(machine: StateMachine, name: str) -> bool:
     """Return whether an attribute is a plain dict or list, without a validator or a second name for the whole."""
     state, container = machine._state, getattr(machine, name, None)
-    if state is None or type(container) not in (dict, list) or name not in state.names:
+    if state is None or type(container) not in (dict, list) or name not in state.live_names:
         return False
     is_shared = sum(getattr(machine, other, None) is container for other in state.names) > 1
     return get_origin(state.saved_types[name]) is type(container) and not is_shared
@@ -230,7 +401,7 @@ def _rows_in(raw: msgspec.Raw) -> Mapping[Any, msgspec.Raw] | None:
     return rows if set(map(type, rows)) <= {str, int, bytes} else None
 
 
-def _is_array(raw: msgspec.Raw) -> bool:
+def _is_array(raw: msgspec.Raw | bytes) -> bool:
     first = memoryview(raw)[0]
     return 0x90 <= first <= 0x9F or first in (0xDC, 0xDD)
 
@@ -240,7 +411,7 @@ def _selected(raw: msgspec.Raw, rows: Mapping[Any, msgspec.Raw], keys: Sequence[
     return msgspec.Raw(_encode(selection))
 
 
-def _decode(raw: msgspec.Raw) -> Any:
+def _decode(raw: msgspec.Raw | bytes) -> Any:
     """Decode MessagePack without types. A map whose keys are objects becomes a flat list of keys and values."""
     try:
         return msgspec.msgpack.decode(raw)
@@ -248,11 +419,7 @@ def _decode(raw: msgspec.Raw) -> Any:
         content = bytes(raw)
     if _is_array(raw):
         return list(map(_decode, _list_rows_in(content)))
-    first, size = content[0], {0xDE: 2, 0xDF: 4}.get(content[0], 0)
-    if not size and not 0x80 <= first <= 0x8F:
-        return content
-    count = int.from_bytes(content[1 : 1 + size]) if size else first & 0xF
-    return list(map(_decode, _list_rows_in(b"\xdd" + (2 * count).to_bytes(4) + content[1 + size :])))
+    return content if (items := split_map(content)) is None else list(map(_decode, items))
 
 
 def _shown(value: object) -> str:

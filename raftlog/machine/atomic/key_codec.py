@@ -66,6 +66,13 @@ def key_codec(node: shapes.Type) -> KeyCodec:
             )
 
 
+def unpack_untyped(data: bytes) -> Any:
+    """Decode a key whose type is unknown. An enum member comes back as its value, and a bool as an int."""
+    if (tag := data[:1]) != b"t":
+        return _UNPACK_BY_TAG[tag](data[1:])
+    return tuple(unpack_untyped(part.replace(b"\0\xff", b"\0")) for part in data[1:].split(_PART_END)[:-1])
+
+
 class _Scalar(KeyCodec):
     def __init__(self, cls: type) -> None:
         self._cls = cls
@@ -180,3 +187,4 @@ _SCALARS: Final[Mapping[type, tuple[bytes, Callable[[Any], bytes], Callable[[byt
     dt.datetime: (b"m", _pack_moment, lambda data: _EPOCHS[data[0]] + _unpack_int(data[1:]) * _MICROSECOND),
 }
 """The tag, encoder and decoder of each class."""
+_UNPACK_BY_TAG: Final = {tag: unpack for cls, (tag, _, unpack) in _SCALARS.items() if cls is not bool}

@@ -16,18 +16,19 @@ from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
+from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, encode_as_dict, needs_conversion
 from raftlog.machine.atomic.rows import Batch, RowsView, Totals
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.transaction import Mode, TableType
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import Encoded
+from raftlog.machine.saving.strategy import TABLES_MAGIC
 from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.values.codec import Mismatch
+from raftlog.machine.values.codec import Mismatch, map_head
 from raftlog.machine.values.type_tree import UnsupportedType, is_table
 
-MAGIC: Final = b"\xc1tables"
-"""No MessagePack value begins with this byte, so a class without tables cannot misread the snapshot."""
+MAGIC: Final = TABLES_MAGIC
 FORMAT: Final = 1
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -70,6 +71,23 @@ def read_saved(chunks: Iterable[bytes]) -> Saved:
                 pass
 
     return Saved(_decode_attributes(next(chunks, b"")), tables())
+
+
+def with_tables_as_dicts(chunks: Iterable[bytes], types: Mapping[str, Any]) -> Iterator[bytes]:
+    """Encode a snapshot with tables as one map: all attributes, and those tables that `types` has as dicts.
+
+    A table's type may be None if it is unknown. Raises ValueError.
+    """
+    chunks = iter(chunks)
+    saved = read_saved(chain([first := next(chunks)], chunks))
+    _, heads = msgspec.msgpack.decode(first[len(MAGIC) :], type=tuple[int, list[TableHead]])
+    yield map_head(len(saved.attributes) + sum(head.name in types for head in heads))
+    for name, data in saved.attributes.items():
+        yield _encode(name) + bytes(data)
+    for head, batches in saved.tables:
+        if head.name in types:
+            yield _encode(head.name)
+            yield from encode_as_dict(head.totals.rows, batches, types[head.name])
 
 
 class AtomicState(ClassState):
@@ -135,43 +153,39 @@ class AtomicState(ClassState):
         }
 
     def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
-        """Set a new instance's state from a snapshot, in which a table may still be a dict."""
+        """Set a new instance's state from a snapshot, which may have a dict in place of a table, or the reverse."""
         store: Store = getattr(machine, STORE)
         store.store_standing()
         saved, name = read_saved(chunks), ""
+
+        def restore_attribute(data: bytes) -> None:
+            store.attributes[name] = store.encode_attribute(name, store.decode_attribute(name, data))
+
         try:
             for name, data in saved.attributes.items():
                 if name in self.tables:
-                    rows = self._codec_of(name).decode(bytes(data))
-                    self.change(machine, getattr(machine, name)._replace, rows)
+                    rows = batches_of_dict(self.tables[name], self.saved_types[name], data)
+                    store.tables[name].rows.load(self._converted(name, None, rows))
                 elif name in self.codecs:
-                    store.attributes[name] = store.encode_attribute(
-                        name, store.decode_attribute(name, bytes(data))
-                    )
+                    restore_attribute(bytes(data))
             for head, batches in saved.tables:
                 if (name := head.name) in self.codecs:
-                    raise Mismatch("the snapshot has a table")
-                if name in self.tables:
+                    restore_attribute(
+                        b"".join(encode_as_dict(head.totals.rows, batches, self.saved_types[name]))
+                    )
+                elif name in self.tables:
                     store.tables[name].rows.load(self._converted(name, head.signature, batches))
         except (msgspec.ValidationError, TypeError) as error:
             raise msgspec.ValidationError(f"{Mismatch.at(name, error)}{MIGRATION_ADVICE}") from None
 
-    def _converted(self, name: str, signature: int, batches: Iterable[Batch]) -> Iterator[Batch]:
-        """Yield rows as this class would have written them. So an old row stores the default of a new field."""
-        table = self.tables[name]
-        if signature == table.signature and not table.values.runs_user_code:
-            yield from batches
-            return
-        for keys, values in batches:
-            try:
-                if (
-                    signature != table.signature
-                    and [*map(table.keys.pack, map(table.keys.unpack, keys))] != keys
-                ):
-                    raise ValueError("a stored key would change")
-            except ValueError as error:
-                raise Mismatch(str(error)) from None
-            yield keys, [table.values.to_store(table.values.decode(data), data) for data in values]
+    def _converted(self, name: str, signature: int | None, batches: Iterable[Batch]) -> Iterable[Batch]:
+        """Return rows as this class would have written them."""
+        if not needs_conversion(table := self.tables[name], signature):
+            return batches
+        return (
+            (keys, [convert_row(table, *row)[2] for row in zip(keys, values, strict=True)])
+            for keys, values in batches
+        )
 
     def change(self, machine: object, work: Callable[..., object], *args: object, old: object = None) -> None:
         store: Store = getattr(machine, STORE)

@@ -112,6 +112,17 @@ def pieces(captured: Mapping[str, Any], encoders: Encoders = _NO_ENCODERS) -> It
         yield b"".join(buffer)
 
 
+def split_map(content: bytes) -> list[msgspec.Raw] | None:
+    """Return the encoded keys and values of a MessagePack map in turn, or None if `content` is no map."""
+    first, size = content[0], {0xDE: 2, 0xDF: 4}.get(content[0], 0)
+    if not size and not 0x80 <= first <= 0x8F:
+        return None
+    count = int.from_bytes(content[1 : 1 + size]) if size else first & 0xF
+    return msgspec.msgpack.decode(
+        b"\xdd" + (2 * count).to_bytes(4) + content[1 + size :], type=list[msgspec.Raw]
+    )
+
+
 def _parts(captured: Mapping[str, Any], encoders: Encoders) -> Iterator[bytes]:
     yield map_head(len(captured))
     for name, value in captured.items():

@@ -20,6 +20,8 @@ from raftlog.machine.saving.attributes import ClassState, attributes_of, can_sav
 from raftlog.machine.serialization import MachineRefused
 
 _PARTS_KEY = "raftlog_parts"
+TABLES_MAGIC = b"\xc1tables"
+"""Begins a snapshot with tables. No MessagePack value begins with this byte, so earlier releases cannot misread it."""
 
 
 _MAP_BYTES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))
@@ -221,6 +223,13 @@ def detect_composed(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
     chunks = iter(chunks)
     first = next(chunks, None)
     return (False, chunks) if first is None else (_is_composed(first), chain((first,), chunks))
+
+
+def detect_tables(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
+    """Return whether a class with a `Table` has written the chunks, and an iterator over all of the chunks."""
+    chunks = iter(chunks)
+    first = next(chunks, None)
+    return (False, chunks) if first is None else (first.startswith(TABLES_MAGIC), chain((first,), chunks))
 
 
 def _is_composed(first: bytes) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from raftlog.core.deployment import (
@@ -19,10 +20,12 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable, Progress, Setup
 from raftlog.machine.applying.takeover import StateLost, TakenOver, Takeover
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.node.codes import Codes, Helper, LocalHelper
@@ -460,18 +463,23 @@ class Standby:
 
     async def _rehearse(self, pieces: AsyncIterator[bytes | SharedFile]) -> bool:
         began = self._now
-        if await self._take_over(pieces) is None:
+        if await self._take_over(pieces, is_rehearsal=True) is None:
             return False
         self.stage, self.crossing_time = Stage.READY, self._now - began
         self._on_event("its new code can take over the state", {"code": str(self._applier.code)})
         self._context.schedule_full_run()
         return True
 
-    async def _take_over(self, pieces: AsyncIterator[bytes | SharedFile]) -> TakenOver | None:
+    async def _take_over(
+        self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool = False
+    ) -> TakenOver | None:
         """Restore a stream with the node's own class. If that fails, say why, and return None."""
-        code = self._applier.code
+        code, restore = (
+            self._applier.code,
+            self._takeover.rehearse if is_rehearsal else self._takeover.restore,
+        )
         try:
-            return await self._context.offload.feed(pieces, self._takeover.restore)
+            return await self._context.offload.feed(pieces, restore)
         except SnapshotRefused as error:
             reason, remedy = str(error), ""
         except StateLost as loss:
@@ -494,6 +502,8 @@ class Standby:
     async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
         """Get the state at the mark into a snapshot and into the own class. Without `replay`, it is the base."""
         self.cannot_cross, taken = None, None
+        unused, self._crossed_state = self._crossed_state, None
+        self._discard(unused)
 
         async def restore(pieces: AsyncIterator[bytes | SharedFile]) -> bool:
             nonlocal taken
@@ -518,6 +528,13 @@ class Standby:
             self.cannot_cross = None if has_crossed else crossing.at
         finally:
             self._context.schedule_full_run()
+            if taken is not None and taken.state is not self._crossed_state:
+                self._discard(taken.state)
+
+    def _discard(self, state: RestoredState | None) -> None:
+        """Remove the files of a restored state that will not be used, in the background."""
+        if state is not None and isinstance(state.machine, KeepsFiles):
+            self._context.start_background(self._context.offload.run(partial(discard_machine, state.machine)))
 
     async def _agrees_with_leader(self, crossing: Crossing, replay: _Replay | None) -> bool:
         """Wait for the leader's digests, and compare the helper's. Return False if the crossing has ended."""
@@ -533,8 +550,11 @@ class Standby:
 
     async def _report_dropped(self, taken: TakenOver, crossing: Crossing) -> None:
         if taken.dropped:
-            place = await self._codes.keep_dropped(
-                self._applier.group, crossing.at.index, taken.old_attributes
+            assert self._base is not None, "the state at the mark is the base now"
+            keep = partial(self._codes.keep_dropped, self._applier.group, crossing.at.index)
+            place = await self._context.offload.feed(
+                self._context.wal.snapshots.stream(self._base),
+                lambda pieces: keep(taken.old_attributes(pieces)),
             )
             self._dropped = (
                 f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}"
@@ -586,6 +606,7 @@ class Standby:
         self._looked_at = next_id
         state, self._crossed_state = self._crossed_state, None
         if code is None or not self._applier.may_run(code):
+            self._discard(state)
             return False
         with first_run(bool(self._dropped) and self._replica.raft.leads):
             show(f"warning: {self._dropped}\n")

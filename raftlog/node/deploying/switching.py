@@ -24,6 +24,8 @@ from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
 MIN_CROSSING_TIME: Final[Micros] = 10_000_000
 """How long commands wait for a crossing, on top of three times the longest rehearsal."""
+_MAX_DOUBLINGS: Final = 4
+"""How often timeouts double the rehearsal's share. A crossing also stores a snapshot, and may fetch it first."""
 _MAX_CROSSINGS: Final = 2
 """The number of a node's groups that cross at once. They share a helper, so more would only prolong each pause."""
 _FIRST_RETRY: Final[Micros] = 2_000_000
@@ -97,7 +99,7 @@ class Switching:
         self._transfers = Counter[NodeId]()
         self._transfer_at: Micros = 0
         self._retry_at: Micros = 0
-        self._failures = 0
+        self._failures = self._timeouts = 0
         self.switch_index: Index = 0
         """The index of the last switch that this leader has appended."""
         self.waits_for = ""
@@ -212,7 +214,7 @@ class Switching:
         self.crossing, self._state.holds_log = Crossing(at, candidate.code, is_orphaned=is_orphaned), True
         self._candidates, self._is_handing_over = candidate.voters, False
         longest = max(reports[node].crossing_time for node in candidate.voters)
-        self._deadline = now + MIN_CROSSING_TIME + 3 * longest
+        self._deadline = now + MIN_CROSSING_TIME + (3 * longest << min(self._timeouts, _MAX_DOUBLINGS))
         self.waits_for = f"the state to cross to {candidate.code}"
         self._on_event("holds commands while the state crosses to new code", {"code": str(candidate.code)})
 
@@ -257,6 +259,7 @@ class Switching:
         elif now >= self._deadline and (
             own.stage is Stage.RUNS or any(_runs(each) for each in reports.values())
         ):
+            self._timeouts += 1
             self._abandon("the nodes did not take over the state in time", now)
 
     def _abandon(self, reason: str, now: Micros) -> None:

@@ -1,6 +1,6 @@
 """The `Codes` port of a simulated host. Ids are declared, and a helper is a second applier in the node's process."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
@@ -40,7 +40,7 @@ class DeclaredCodes:
     async def on_in_force(self, group: GroupId) -> None:
         """Do nothing: no old sources need to be removed."""
 
-    async def keep_dropped(self, group: GroupId, index: Index, attributes: bytes) -> str:
+    def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
         return "no file, since the host is simulated"
 
     def _class_for(self, setup: Setup) -> Callable[[], StateMachine]:

@@ -85,7 +85,7 @@ def test_a_new_field_gets_its_default(old):
 def test_a_removal_passes_and_is_reported_with_the_old_values(old, machine, dropped):
     taken = take_over(old, machine)
     assert taken.dropped == [dropped]
-    assert b"count" in taken.old_attributes
+    assert b"count" in b"".join(taken.old_attributes(snapshot(old)))
 
 
 @pytest.mark.parametrize(

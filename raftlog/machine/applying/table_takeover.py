@@ -1,0 +1,144 @@
+"""The part of a `Takeover` that streams rows into tables. Only a class with tables imports this module."""
+
+import io
+import struct
+import tempfile
+import weakref
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import IO, Final, Protocol
+
+import msgspec
+from xxhash import xxh3_64_intdigest, xxh3_128_digest
+
+from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, needs_conversion
+from raftlog.machine.atomic.rows import Batch
+from raftlog.machine.atomic.store import store_of
+from raftlog.machine.state_machine import StateMachine
+from raftlog.util.fsync import sync_contents
+
+_FRAME: Final = struct.Struct("<IQ")
+_UNSYNCED_BYTES: Final = 4 << 20
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(tuple[bytes, dict[bytes, bytes]]).decode
+
+
+class RowChecks(Protocol):
+    """Raises if a converted row has lost something."""
+
+    def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None: ...
+
+    def check_key(self, place: str, old: bytes, new: bytes) -> None: ...
+
+
+class TableTakeover:
+    """Loads and checks the tables of one class from snapshots of one other code.
+
+    Rows of unchanged types are copied as bytes. Other rows are converted in the rehearsal, and the crossing converts
+    only those that have changed since.
+    """
+
+    def __init__(self, folder: Path | None) -> None:
+        self._folder = folder
+        self._rehearsed: dict[str, _Conversions] = {}
+
+    def load(
+        self,
+        machine: StateMachine,
+        name: str,
+        saved: msgspec.Raw | tuple[int, Iterable[Batch]],
+        checks: RowChecks,
+        *,
+        is_rehearsal: bool,
+    ) -> None:
+        """Fill a table from an encoded dict, or from the signature and rows of a table."""
+        store = store_of(machine)
+        assert store is not None, f"{name} is a table"
+        assert machine._state is not None, f"{name} is a table"
+        store.store_standing()
+        place, table, hint = f"{machine.name}.{name}", store.tables[name], machine._state.saved_types[name]
+
+        def convert(packed: bytes, old: bytes) -> bytes:
+            key, value, new = convert_row(table.type, packed, old)
+            checks.check_row(place, key, value, old, new)
+            return new
+
+        batches: Iterable[Batch]
+        if isinstance(saved, msgspec.Raw):
+            signature = None
+            batches = batches_of_dict(
+                table.type, hint, saved, lambda old, new: checks.check_key(place, old, new)
+            )
+        else:
+            signature, batches = saved
+        if needs_conversion(table.type, signature):
+            batches = self._converted(name, batches, convert, is_rehearsal=is_rehearsal)
+        table.rows.load(batches)
+
+    def _converted(
+        self,
+        name: str,
+        batches: Iterable[Batch],
+        convert: Callable[[bytes, bytes], bytes],
+        *,
+        is_rehearsal: bool,
+    ) -> Iterator[Batch]:
+        earlier = self._rehearsed.pop(name, None)
+        recorded = _Conversions(self._folder) if is_rehearsal else None
+        for keys, values in batches:
+            hashes = list(map(xxh3_128_digest, values, map(xxh3_64_intdigest, keys)))
+            known = {} if earlier is None else earlier.find(keys[-1], hashes)
+            rows = zip(keys, values, map(known.get, hashes), strict=True)
+            converted = [convert(key, old) if new is None else new or old for key, old, new in rows]
+            if recorded is not None:
+                changes = (b"" if new is old else new for old, new in zip(values, converted, strict=True))
+                recorded.append(keys[-1], dict(zip(hashes, changes, strict=True)))
+            yield keys, converted
+        if recorded is not None:
+            recorded.rewind()
+            self._rehearsed[name] = recorded
+
+
+class _Conversions:
+    """A nameless file with the new value of each checked row, by the hash of the old row. Empty means unchanged.
+
+    The file is written once and read once, both in the order of the keys. A damaged file merely saves no work.
+    """
+
+    def __init__(self, folder: Path | None) -> None:
+        self._file: IO[bytes] = io.BytesIO() if folder is None else tempfile.TemporaryFile(dir=folder)  # noqa: SIM115
+        weakref.finalize(self, self._file.close)
+        self._synced = self._max_frame = 0
+        self._last_key = b""
+        self._rows: dict[bytes, bytes] = {}
+
+    def append(self, last_key: bytes, rows: dict[bytes, bytes]) -> None:
+        body, file = _encode((last_key, rows)), self._file
+        file.write(_FRAME.pack(len(body), xxh3_64_intdigest(body)) + body)
+        self._max_frame = max(self._max_frame, len(body))
+        # Dirty pages would delay the syncs of the Raft log.
+        if not isinstance(file, io.BytesIO) and file.tell() > self._synced + _UNSYNCED_BYTES:
+            file.flush()
+            sync_contents(file.fileno())
+            self._synced = file.tell()
+
+    def rewind(self) -> None:
+        self._file.seek(0)
+
+    def find(self, last_key: bytes, hashes: list[bytes]) -> dict[bytes, bytes]:
+        """Return the recorded values of the next batch, which ends at `last_key`."""
+        found: dict[bytes, bytes] = {}
+        while True:
+            rows = self._rows
+            found |= {each: rows[each] for each in hashes if each in rows}
+            if self._last_key >= last_key or not self._read_next():
+                return found
+
+    def _read_next(self) -> bool:
+        if len(head := self._file.read(_FRAME.size)) < _FRAME.size:
+            return False
+        length, checksum = _FRAME.unpack(head)
+        if xxh3_64_intdigest(body := self._file.read(min(length, self._max_frame))) != checksum:
+            return False
+        self._last_key, self._rows = _decode(body)
+        return True
