@@ -9,6 +9,7 @@ import threading
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -19,17 +20,16 @@ _CACHE_BYTES: Final = 16 << 20
 """The page caches of all files of a process together."""
 _MIN_CACHE_BYTES: Final = 64 << 10
 _READ_RECORDS: Final = 64
+_WRITTEN_RECORDS: Final = 16
 _READ_BYTES: Final = 1 << 20
 _SETTINGS: Final = (
-    "page_size = 4096", "journal_mode = memory", "synchronous = off", "wal_autocheckpoint = 0", "secure_delete = on",
-    "mmap_size = 0", "cell_size_check = on",
+    "page_size = 4096", "journal_mode = off", "synchronous = off", "wal_autocheckpoint = 0", "secure_delete = on",
+    "mmap_size = 0",
 )  # fmt: skip
 _SCHEMA: Final = "create table records (owner integer, start blob, body blob, unique (owner, start))"
 _FIND: Final = "select body from records where owner = ? and start {} ? order by start desc limit 1"
 _FIND_AT, _FIND_BEFORE = _FIND.format("<="), _FIND.format("<")
-_STORE: Final = (
-    "insert into records values (?, ?, ?) on conflict (owner, start) do update set body = excluded.body"
-)
+_STORE: Final = "insert into records values {} on conflict (owner, start) do update set body = excluded.body"
 _LIST: Final = (
     "select group_concat(id || ' ' || size) from (select rowid as id, length(body) as size from records "
     f"where owner = ? and start >= ? order by start limit {_READ_RECORDS})"
@@ -86,8 +86,10 @@ class RowFile:
         """Return the last record that starts at or `before` a key. A damaged file may return anything. Hold `lock`."""
         if self.failure or self._connection is None:
             raise self.fail("it was never written")
-        try:
-            found = self._connection.execute(_FIND_BEFORE if before else _FIND_AT, (owner, key)).fetchone()
+        try:  # a `bytearray` is bound without a search for adapters
+            found = self._cursor.execute(
+                _FIND_BEFORE if before else _FIND_AT, (owner, bytearray(key))
+            ).fetchone()
         except _FAILURES as error:
             raise self.fail(error) from error
         return found and found[0]
@@ -109,7 +111,11 @@ class RowFile:
                 connection.executemany(
                     "delete from records where owner = ? and start = ?", [(owner, start) for start in removed]
                 )
-                connection.executemany(_STORE, [(owner, *record) for record in records])
+                for first in range(0, len(records), _WRITTEN_RECORDS):
+                    part = records[first : first + _WRITTEN_RECORDS]
+                    connection.execute(
+                        _STORE.format(", ".join(["(?1, ?, ?)"] * len(part))), (owner, *chain(*part))
+                    )
                 connection.commit()
 
     def clear(self, owner: int) -> None:
@@ -166,7 +172,7 @@ class RowFile:
                 connection = _connect(self.path)
             _open_files.add(self)
         self._finalizer = weakref.finalize(self, _remove, connection, self.path)
-        self._connection, self._settings = connection, (0, False)
+        self._connection, self._cursor, self._settings = connection, connection.cursor(), (0, False)
         for setting in _SETTINGS:
             connection.execute(f"pragma {setting}").fetchall()
         connection.execute(_SCHEMA)
@@ -178,6 +184,7 @@ class RowFile:
             connection.execute("pragma wal_checkpoint(passive)").fetchall()
             try:
                 self._has_wal = connection.execute("pragma journal_mode = memory").fetchone() == ("wal",)
+                connection.execute("pragma journal_mode = off").fetchall()  # some builds ignore this mode
             except sqlite3.OperationalError as error:
                 if error.sqlite_errorcode & 0xFF != sqlite3.SQLITE_BUSY:  # another connection is still open
                     raise

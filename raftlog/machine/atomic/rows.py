@@ -7,9 +7,9 @@ would silently hide rows. A snapshot also needs far fewer calls into SQLite.
 
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator, Mapping
-from itertools import accumulate, repeat
+from itertools import accumulate, chain, pairwise, repeat
 from operator import add, attrgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
@@ -18,10 +18,12 @@ from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.row_file import FileView, RowFile
 
 RECORD_BYTES = 4000
-BUFFER_BYTES = 256 << 10
+BUFFER_BYTES = 128 << 10
 """The size of the changed records at which they are written. No result depends on this size, or on that of records."""
-_LOAD_FACTOR: Final = 8
+_LOAD_FACTOR: Final = 32
 _BATCH_BYTES: Final = 256 << 10
+_SAVED_RECORD_BYTES: Final = 3800
+"""The size of the records in a snapshot, which leaves their rows some room to grow."""
 _ROW_BYTES: Final = 24
 """What a row counts in addition to its key and value."""
 _RECENT: Final = 4
@@ -61,6 +63,36 @@ class _Record(msgspec.Struct, array_like=True, gc=False):
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(_Record).decode
 _start = attrgetter("start")
+
+
+class Packed(msgspec.Struct, array_like=True, gc=False):
+    """A batch in a snapshot: encoded records, which a restore passes to the file without reading their rows."""
+
+    rows: int
+    starts: list[bytes]
+    records: list[msgspec.Raw]
+
+    def unpack(self) -> Batch:
+        keys, values = list[bytes](), list[bytes]()
+        for record in map(_decode, self.records):
+            keys += record.keys
+            values += record.values
+        return keys, values
+
+
+def pack(batches: Iterable[Batch]) -> Iterator[Packed]:
+    """Cut all batches of a table into records."""
+    start = FIRST
+    for (keys, values), (following, _) in pairwise(chain(batches, [([END], [])])):
+        packed = Packed(len(keys), [], [])
+        for first, end, size in _cuts(keys, values, _SAVED_RECORD_BYTES):
+            stop = keys[end] if end < len(keys) else following[0]
+            packed.starts.append(start)
+            packed.records.append(
+                msgspec.Raw(_encode(_Record(start, stop, size, keys[first:end], values[first:end])))
+            )
+            start = stop
+        yield packed
 
 
 class Rows:
@@ -107,21 +139,29 @@ class Rows:
         """Store a row, or remove it if the value is None."""
         self.version += 1
         record, seed = self._changed_record_at(key), xxh3_64_intdigest(key)
-        keys, values, rows, growth = record.keys, record.values, 0, 0
+        keys, values = record.keys, record.values
         at = bisect_left(keys, key)
         if at < len(keys) and keys[at] == key:
-            rows, growth = -1, -len(keys.pop(at)) - len(old := values.pop(at))
-            self._digest -= xxh3_64_intdigest(old, seed)
-        if value is not None:
+            self._digest -= xxh3_64_intdigest(old := values[at], seed)
+            if value is None:
+                del keys[at], values[at]
+                rows, growth = -1, -len(key) - len(old)
+            else:
+                values[at], rows, growth = value, 0, len(value) - len(old)
+        elif value is None:
+            return
+        else:
             keys.insert(at, key)
             values.insert(at, value)
-            rows, growth = rows + 1, growth + len(key) + len(value)
+            rows, growth = 1, len(key) + len(value)
+        if growth:
+            self.count += rows
+            self.size += growth
+            record.size += growth + rows * _ROW_BYTES
+            self._buffered += growth + rows * _ROW_BYTES
+        if value is not None:
             self._digest += xxh3_64_intdigest(value, seed)
-        self.count += rows
-        self.size += growth
-        record.size += growth + rows * _ROW_BYTES
-        self._buffered += growth + rows * _ROW_BYTES
-        if value is None and record.size < RECORD_BYTES // 4 and record.stop != END:
+        elif record.size < RECORD_BYTES // 4 and record.stop != END:
             self._merge_with_next(record)
         if record.size > RECORD_BYTES:
             # Ascending keys would otherwise leave all records half empty.
@@ -146,6 +186,17 @@ class Rows:
                 self._flush(len(self._changed) - 1, syncs=True)
         if self._buffered > BUFFER_BYTES:
             self._flush(len(self._changed))
+
+    def load_packed(self, batches: Iterable[Packed], totals: Totals) -> None:
+        """Replace all rows by those of a snapshot."""
+        if totals.size + totals.rows * _ROW_BYTES <= BUFFER_BYTES:  # they need no file
+            self.load(map(Packed.unpack, batches))
+            return
+        self.load(())
+        self._changed, (self.count, self.size, self._digest), unsynced = [], totals, 0
+        for batch in batches:
+            syncs, unsynced = divmod(unsynced + sum(map(len, batch.records)), _LOAD_FACTOR * BUFFER_BYTES)
+            self._write(batch.starts, batch.records, syncs=bool(syncs))
 
     def view(self, file: FileView) -> "RowsView":
         """Capture the rows. `file` is a view of the same moment."""
@@ -209,11 +260,16 @@ class Rows:
 
     def _flush(self, count: int, *, syncs: bool = False) -> None:
         """Write the first changed records to the file."""
-        bodies = ((record.start, _encode(record)) for record in self._changed[:count])
-        records = [(start, xxh3_64_digest(body, self._number) + body) for start, body in bodies]
+        records = self._changed[:count]
         with self._file.lock:
-            self._file.write(self._number, records, self._removed, syncs=syncs)
+            self._write(map(_start, records), map(_encode, records), syncs=syncs)
             self._recent, self._changed, self._removed, self._buffered = (), self._changed[count:], [], 0
+
+    def _write(self, starts: Iterable[bytes], bodies: Iterable[Any], *, syncs: bool) -> None:
+        checksummed = [xxh3_64_digest(body, self._number) + body for body in bodies]
+        self._file.write(
+            self._number, list(zip(starts, checksummed, strict=True)), self._removed, syncs=syncs
+        )
 
 
 class RowsView(NamedTuple):

@@ -4,7 +4,8 @@ Without tables, a snapshot is that of any class with annotated attributes. With 
 
     head         `MAGIC`, then MessagePack [format, [[name, signature, [rows, bytes, digest]], ...]]
     attributes   the MessagePack map of the other attributes
-    rows         for each table in turn, any number of MessagePack [[key, ...], [value, ...]]
+    rows         for each table in turn, any number of MessagePack [rows, [start, ...], [record, ...]],
+                 where a record is [start, stop, size, [key, ...], [value, ...]]
 
 Equal states give equal chunks, whatever their files look like.
 """
@@ -17,7 +18,7 @@ from typing import Any, Final, NamedTuple, get_args
 import msgspec
 
 from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, encode_as_dict, needs_conversion
-from raftlog.machine.atomic.rows import Batch, RowsView, Totals
+from raftlog.machine.atomic.rows import Batch, Packed, RowsView, Totals, pack
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.transaction import Mode, TableType
 from raftlog.machine.atomic.value_codec import ValueCodec
@@ -32,7 +33,7 @@ MAGIC: Final = TABLES_MAGIC
 FORMAT: Final = 1
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+_decode_batch = msgspec.msgpack.Decoder(Packed).decode
 _decode_attributes = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
 
 
@@ -42,11 +43,21 @@ class TableHead(NamedTuple):
     totals: Totals
 
 
+class SavedRows(Iterator[Batch]):
+    """The batches of one table in a snapshot. Iterate over this object, or over `packed`."""
+
+    def __init__(self, packed: Iterator[Packed]) -> None:
+        self.packed = packed
+
+    def __next__(self) -> Batch:
+        return next(self.packed).unpack()
+
+
 class Saved(NamedTuple):
     """The content of a snapshot. Each table's batches can be read only until the next table is taken."""
 
     attributes: Mapping[str, msgspec.Raw]
-    tables: Iterator[tuple[TableHead, Iterator[Batch]]]
+    tables: Iterator[tuple[TableHead, SavedRows]]
 
 
 def read_saved(chunks: Iterable[bytes]) -> Saved:
@@ -58,15 +69,15 @@ def read_saved(chunks: Iterable[bytes]) -> Saved:
     if format != FORMAT:
         raise ValueError(f"the tables have format {format}, and this release reads {FORMAT}: upgrade raftlog")
 
-    def batches(rows: int) -> Iterator[Batch]:
+    def batches(rows: int) -> Iterator[Packed]:
         while rows > 0:
             batch = _decode_batch(next(chunks, b""))
-            rows -= len(batch[0])
+            rows -= batch.rows
             yield batch
 
-    def tables() -> Iterator[tuple[TableHead, Iterator[Batch]]]:
+    def tables() -> Iterator[tuple[TableHead, SavedRows]]:
         for head in msgspec.msgpack.decode(heads, type=list[TableHead]):
-            yield head, (unread := batches(head.totals.rows))
+            yield head, SavedRows(unread := batches(head.totals.rows))
             for _ in unread:
                 pass
 
@@ -138,7 +149,7 @@ class AtomicState(ClassState):
             yield MAGIC + _encode((FORMAT, heads))
             yield b"".join(attributes)
             for rows in tables.values():
-                yield from map(_encode, rows.batches())
+                yield from map(_encode, pack(rows.batches()))
         finally:
             next(iter(tables.values())).file.close()
 
@@ -173,6 +184,8 @@ class AtomicState(ClassState):
                     restore_attribute(
                         b"".join(encode_as_dict(head.totals.rows, batches, self.saved_types[name]))
                     )
+                elif name in self.tables and not needs_conversion(self.tables[name], head.signature):
+                    store.tables[name].rows.load_packed(batches.packed, head.totals)
                 elif name in self.tables:
                     store.tables[name].rows.load(self._converted(name, head.signature, batches))
         except (msgspec.ValidationError, TypeError) as error:

@@ -154,7 +154,8 @@ class StreamReader:
         self._pieces = iter(pieces)
         self._files: dict[bytes, SharedFile] = {}
         """The shared files that have arrived so far, by checksum."""
-        self._buffer = bytearray()
+        self._buffer = memoryview(b"")
+        """The unread rest of the last piece."""
         self._digest = xxhash.xxh3_64()
 
     def head(self) -> SnapshotHead:
@@ -251,15 +252,17 @@ class StreamReader:
         return kind, payload
 
     def _read_exactly(self, count: int) -> bytes:
-        buffer = self._buffer
-        while len(buffer) < count:
+        taken = []
+        while len(self._buffer) < count:
             piece = next(self._pieces, None)
             if piece is None:
                 raise SnapshotRefused("the snapshot is cut off before its end")
             if isinstance(piece, SharedFile):
                 self._files[piece.checksum] = piece
             else:
-                buffer += piece
-        taken = bytes(buffer[:count])
-        del buffer[:count]
-        return taken
+                taken.append(self._buffer)
+                count -= len(self._buffer)
+                self._buffer = memoryview(piece)
+        taken.append(self._buffer[:count])
+        self._buffer = self._buffer[count:]
+        return b"".join(taken)

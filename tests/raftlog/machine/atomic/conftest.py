@@ -12,3 +12,4 @@ def _small_buffers(monkeypatch):
     monkeypatch.setattr(rows, "BUFFER_BYTES", 600)
     monkeypatch.setattr(rows, "_BATCH_BYTES", 700)
     monkeypatch.setattr(transaction, "SWEEP_BYTES", 1000)
+    monkeypatch.setattr(rows, "_SAVED_RECORD_BYTES", 180)

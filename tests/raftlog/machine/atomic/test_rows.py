@@ -8,7 +8,7 @@ import pytest
 from raftlog import LocalFailure
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.row_file import RowFile
-from raftlog.machine.atomic.rows import Rows
+from raftlog.machine.atomic.rows import Rows, pack
 
 
 def new_rows(folder, content=()):
@@ -50,6 +50,8 @@ def test_rows_and_their_earlier_views_match_a_dict(seed, tmp_path):
             assert flat(batches := list(view.batches())) == expected
             assert batches == list(fresh.view(fresh_file.view()).batches()), "the history does not matter"
             view.file.close()
+        if step % 700 == 350:
+            rows.load_packed(pack(rows.view(file.view()).batches()), rows.totals)
         if step % 700 == 699:
             rows.load(rows.view(file.view()).batches())
     assert rows.totals == new_rows(None, model.items())[1].totals
