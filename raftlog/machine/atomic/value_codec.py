@@ -12,11 +12,13 @@ from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder
-from raftlog.machine.values.nodes import children, classes_of, has_node, unwrapped, walk_type
+from raftlog.machine.values.nodes import ModelType, children, classes_of, has_node, unwrapped, walk_type
 from raftlog.machine.values.type_tree import is_native, type_tree
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
 _NIL: Final = msgspec.msgpack.encode(None)
+_PLAIN_CONTAINERS: Final = frozenset((list, tuple, dict, type(None)))
+_ARRAYS: Final = (list, tuple, set, frozenset)
 _Check = Callable[[Any], None]
 
 
@@ -40,10 +42,10 @@ class ValueCodec:
             for field in getattr(getattr(node, "cls", None), "__attrs_attrs__", ())
         )
         """Whether decoding depends on more than the types."""
-        self._check_attributes = _attribute_check(tree)
         # msgspec alone would drop time zones and private fields.
         has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
         is_plain = is_native(hint) and not has_times and not has_private_fields(hint)
+        self._check_loss = _loss_check(tree, is_plain, tree)
         self.encode = msgspec.msgpack.Encoder().encode if is_plain else codec_of(tree, STATE).encode
         decode = own_decode or _with_fallback(
             msgspec.msgpack.Decoder(stored_type(hint)).decode, codec_of(tree, STATE).decode
@@ -57,8 +59,8 @@ class ValueCodec:
             TypeError: the value does not fit its annotation, or would come back changed.
         """
         try:
-            if self._check_attributes is not None:
-                self._check_attributes(value)
+            if self._check_loss is not None:
+                self._check_loss(value)
             data = self.encode(value)
             if stored is not None and data == stored:
                 return stored
@@ -113,37 +115,66 @@ def _is_same_data(first: bytes, second: bytes) -> bool:
     return False
 
 
-def _attribute_check(node: shapes.Type) -> _Check | None:
-    """Return a function that raises if a dataclass in a value has an undeclared attribute, or None if none can."""
+def _loss_check(node: shapes.Type, is_plain: bool, root: shapes.Type) -> _Check | None:
+    """Return a check that raises TypeError for a loss that a value's bytes do not show, or None if there can be none.
+
+    `is_plain` says that msgspec alone encodes the value. `root` is the type of the enclosing field, row or attribute.
+    Each check gets all items of its container, and ignores those of other types.
+    """
     node = unwrapped(node)
-    inner = [_attribute_check(child) for child in children(node)]
     if isinstance(node, shapes.DataclassType | shapes.StructType):
-        return _object_check(node, inner)
-    if not (checks := [check for check in inner if check is not None]):
-        return None
+        return _object_check(node, is_plain, root)
+    inner = [_loss_check(child, is_plain, root) for child in children(node)]
+    checks = [check for check in inner if check is not None]
 
-    def check_items(value: Any) -> None:
-        if isinstance(node, shapes.UnionType):
-            value = (value,)
-        if isinstance(value, Mapping | list | tuple):
-            for item in value.values() if isinstance(value, Mapping) else value:
-                for check in checks:
-                    check(item)
+    def check_each(value: Any) -> None:
+        for check in checks:
+            check(value)
 
-    return check_items
+    check_item = check_each if len(checks) > 1 else next(iter(checks), None)
+    if isinstance(node, shapes.UnionType) or not inner:
+        return check_item
+    check_key = inner[0] if isinstance(node, shapes.DictType) else None
+
+    def check_container(value: Any) -> None:
+        if is_plain and type(value) not in _PLAIN_CONTAINERS:
+            _check_order(value)
+        if check_item is None:
+            return
+        if isinstance(value, _ARRAYS):
+            for item in value:
+                check_item(item)
+        elif isinstance(value, Mapping):
+            for key, item in value.items():
+                if check_key is not None:
+                    check_key(key)
+                check_item(item)
+
+    return check_container if is_plain or checks else None
+
+
+def _check_order(value: object) -> None:
+    """Reject a container that msgspec would write in an order of its own. A plain type never declares a set."""
+    if isinstance(value, set | frozenset):
+        raise TypeError("the order of a set differs between nodes: store sorted(...), or annotate a set")
+    if isinstance(value, dict) and list(value) != list(dict.keys(value)):
+        raise TypeError(f"the {type(value).__name__} would lose its order: store dict(...)")
 
 
 def _object_check(
-    node: shapes.DataclassType | shapes.StructType, inner: list[_Check | None]
-) -> _Check | None:
+    node: shapes.DataclassType | shapes.StructType, is_plain: bool, root: shapes.Type
+) -> _Check:
     cls, names = classes_of(node)[0], frozenset(field.name for field in node.fields)
+    declared = {each for part in walk_type(root) for each in classes_of(part)}
     nested = [
-        (field.name, check) for field, check in zip(node.fields, inner, strict=True) if check is not None
+        (field.name, check)
+        for field in node.fields
+        if (check := _loss_check(field.type, is_plain, field.type)) is not None
     ]
     # A hook sets its further attributes again at each fetch, and the codec of models has its own check.
     hook = getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
     names = names.union(getattr(getattr(hook, "__code__", None), "co_names", ()))
-    takes_any_name = type(node) is shapes.DataclassType and bool(cls.__dictoffset__)
+    takes_any_name = not isinstance(node, ModelType) and bool(cls.__dictoffset__)
     own_codec = cache(lambda: codec_of(node, STATE))
 
     def is_set_by_hook(value: Any, name: str) -> bool:
@@ -153,9 +184,13 @@ def _object_check(
         return name in vars(codec.decode(codec.encode(value)))
 
     def check_object(value: Any) -> None:
-        if not isinstance(value, cls):
+        if (kind := type(value)) is not cls:
+            if isinstance(value, cls) and kind not in declared:
+                raise TypeError(
+                    f"{kind.__name__} would come back as {cls.__name__}: annotate a union of both"
+                )
             return
-        if takes_any_name and type(value) is cls and not names.issuperset(vars(value)):
+        if takes_any_name and not names.issuperset(vars(value)):
             for name in vars(value):
                 if (
                     name not in names
@@ -167,4 +202,4 @@ def _object_check(
         for name, check in nested:
             check(getattr(value, name, None))
 
-    return check_object if takes_any_name or nested else None
+    return check_object

@@ -1,10 +1,13 @@
-"""Static types of machines' calls, as mypy checks them: under its strict mode an unused ignore is an error."""
+"""Static types of calls and tables, as mypy checks them: under its strict mode an unused ignore is an error."""
 
-from collections.abc import Sequence
-from typing import assert_type
+# pyright: strict, reportUnnecessaryTypeIgnoreComment=true
+
+from collections.abc import Iterator, MutableMapping, Sequence
+from dataclasses import dataclass
+from typing import Annotated, NamedTuple, assert_type
 
 from jepsen_like.user.user_code import UserCode
-from raftlog import check_machine
+from raftlog import ByKey, Table, check_machine
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.errors import MachineError
@@ -94,3 +97,77 @@ def test_an_invariant_may_take_a_list_or_a_sequence() -> None:
         assert UserCode(Purse, invariant=invariant).broken_invariant(Purse()) is None
     check_machine(Purse, [encode_call(Purse.add, 3)], hash_seeds=(), invariant=of_list)
     check_machine(Purse, [encode_call(Purse.add, 3)], hash_seeds=(), invariant=of_sequence)
+
+
+@dataclass
+class Order:
+    paid: bool = False
+
+
+class Seat(NamedTuple):
+    row: str
+    number: int
+
+
+class Till(Purse, atomic=True):
+    pass
+
+
+class Shop(Machine):
+    orders: Annotated[Table[str, Order], ByKey]
+    lines: Table[tuple[str, int], float]
+    seats: Table[Seat, str]
+
+    def __init__(self) -> None:
+        self.orders = Table()
+        assert_type(self.orders, Table[str, Order])
+        self.lines = Table({("a", 1): 0.5})
+
+
+def test_an_atomic_class_keeps_its_types() -> None:
+    till = Till()
+    assert assert_type(till.add(3), int) == assert_type(till.coins, int) == 3
+
+
+def test_a_table_has_the_types_of_its_keys_and_values() -> None:
+    orders = Shop().orders
+    orders |= {"a": Order()}
+    mapping: MutableMapping[str, Order] = orders
+    assert assert_type(orders["a"], Order) is mapping["a"]
+    assert_type(orders.get("b"), Order | None)
+    assert_type(list(orders), list[str])
+    assert_type(list(orders.values()), list[Order])
+    assert_type(dict(orders.items()), dict[str, Order])
+    assert_type(next(reversed(orders)), str)
+    assert_type(next(reversed(orders.keys())), str)
+    assert_type(next(reversed(orders.values())), Order)
+    assert_type(next(reversed(orders.items())), tuple[str, Order])
+    assert_type(orders.popitem(), tuple[str, Order])
+    assert_type(Table[int, str]().setdefault(1, "a"), str)
+
+
+def test_a_range_yields_whole_keys() -> None:
+    shop = Shop()
+    assert_type(shop.orders.range(), Iterator[tuple[str, Order]])
+    assert_type(shop.orders.range("a", "b", prefix="a", reverse=True), Iterator[tuple[str, Order]])
+    assert_type(shop.lines.range(("a",), ("a", 9)), Iterator[tuple[tuple[str, int], float]])
+    assert_type(shop.seats.range(prefix=("a",)), Iterator[tuple[Seat, str]])
+    assert assert_type(dict(shop.lines.range(prefix=("a",))), dict[tuple[str, int], float]) == {("a", 1): 0.5}
+
+
+def wrong_keys_and_values_are_refused_by_the_type_checker(shop: Shop) -> None:
+    """Never run, like the wrong calls above."""
+    shop.orders[1] = Order()  # type: ignore[index]
+    shop.orders["a"] = "paid"  # type: ignore[assignment]
+    shop.orders["a"].payed = True  # type: ignore[attr-defined]
+    del shop.orders[1]  # type: ignore[arg-type]
+    shop.lines["a", "b"] = 0.5  # type: ignore[index]
+    shop.orders.range(1)  # type: ignore[arg-type]
+    shop.orders.range(prefix=("a",))  # type: ignore[arg-type]
+    shop.lines.range(prefix="a")  # type: ignore[call-overload]
+    shop.orders = Table[str, int]()  # type: ignore[assignment]
+
+    class Wrong(Machine, atomic="yes"):  # type: ignore[arg-type]
+        pass
+
+    Wrong()

@@ -1,16 +1,24 @@
 """A stored value comes back as it was, or its command fails."""
 
 import datetime as dt
+import ipaddress
+from collections import OrderedDict
 from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import PurePosixPath
-from typing import Any
+from random import Random
+from typing import Any, Generic, TypeVar
 from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
 
+from raftlog import Context, Kind, Machine, Table, command, encode_call
 from raftlog.machine.atomic.value_codec import ValueCodec
+from tests.raftlog.machine.values.test_codec import JSON, LEAVES, MOMENT, Types, exact, snapshot
+
+T = TypeVar("T")
+PARIS = ZoneInfo("Europe/Paris")
 
 
 @dataclass
@@ -37,8 +45,37 @@ class User(pydantic.BaseModel):
     roles: set[str] = set()
 
 
-def with_typo():
-    price = Price()
+class Admin(User):
+    pass
+
+
+class Gift(Price):
+    pass
+
+
+class Login(pydantic.BaseModel, Generic[T], extra="allow"):
+    secret: T
+    _attempts: int = 0
+
+
+@pydantic.dataclasses.dataclass
+class Fee:
+    amount: int = 0
+
+
+@dataclass
+class Post:
+    tags: list[str] | None
+
+
+def reordered():
+    recent = OrderedDict(a=1, b=2)
+    recent.move_to_end("a")
+    return recent
+
+
+def with_typo(kind=Price):
+    price = kind()
     price.amonut = 1
     return price
 
@@ -71,6 +108,12 @@ def test_a_value_comes_back_and_reading_it_changes_nothing(hint, value):
         (int, 2**64, "cannot hold"),
         (Price, None, "cannot hold"),
         (Price, Offer(), "annotate a union"),
+        (Price, Gift(), "Gift would come back as Price"),
+        (list[User], [Admin(name="a")], "Admin would come back as User"),
+        (Post, Post({"a"}), "order of a set"),
+        (dict[str, tuple[int, ...]], {"a": frozenset((1, 2))}, "order of a set"),
+        (dict[str, int], reordered(), "lose its order"),
+        (Fee, with_typo(Fee), "no field 'amonut'"),
         (Scaled, Scaled(1), "__post_init__"),
         (dict[str, list[Price | None]], {"a": [None, with_typo()]}, "no field 'amonut'"),
     ],
@@ -79,3 +122,62 @@ def test_a_value_comes_back_and_reading_it_changes_nothing(hint, value):
 def test_a_value_that_would_change_is_rejected(hint, value, reason):
     with pytest.raises(TypeError, match=reason):
         ValueCodec("rows", hint).to_store(value)
+
+
+def check_in_a_class(hint, value):
+    """Store a value as a row and as an attribute, read both in a command, and restore them."""
+
+    class Box(Machine, atomic=True):
+        attribute: hint = None
+
+    class Shelf(Box):
+        rows: Table[int, hint]
+
+        @command
+        def put(self) -> None:
+            self.rows[0] = self.attribute = value
+
+        @command
+        def read(self) -> None:
+            assert exact([self.rows[0], self.attribute]) == exact([value, value])
+            assert self.rows[0] == self.attribute == value
+
+    box, shelf = Box(), Shelf()
+    box.attribute = value
+    assert shelf.apply(encode_call(Shelf.put), Context()).kind is Kind.OK
+    saved = snapshot(shelf)
+    shelf.read()
+    assert snapshot(shelf) == saved
+    for machine in (box, shelf):
+        restored = type(machine)()
+        restored.restore(snapshot(machine), 1)
+        assert exact(restored.attribute) == exact(value)
+        assert snapshot(restored) == snapshot(machine)
+    restored.read()
+
+
+@pytest.mark.parametrize(
+    "hint, values",
+    [
+        *LEAVES,
+        (Any, JSON),
+        (None, [None]),
+        (bytearray, [bytearray(b"a")]),
+        (dt.time, [dt.time(1, 2, 3, 4), dt.time(1, tzinfo=dt.UTC), dt.time(1, tzinfo=PARIS)]),
+        (dt.datetime | dt.date, [MOMENT.date(), dt.datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=PARIS)]),
+        (ipaddress.IPv4Interface, [ipaddress.IPv4Interface("192.0.2.1/24")]),
+        (Login[pydantic.SecretStr], [Login[pydantic.SecretStr](secret="a", extra=[1])]),
+        (tuple[Price, Gift], [(Price(1.5), Gift(2.5))]),
+        (User | Admin, [User(name="a"), Admin(name="b")]),
+        (list[int] | set[int], [[2, 1], {1, 2}]),
+    ],
+)
+def test_each_type_survives_as_a_row_and_as_an_attribute(hint, values):
+    for value in values:
+        check_in_a_class(hint, value)
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_a_generated_type_survives_as_a_row_and_as_an_attribute(seed):
+    hint, make = Types(seed).any(3)
+    check_in_a_class(hint, make(Random(seed)))
