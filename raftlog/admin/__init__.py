@@ -6,7 +6,8 @@
 - `values`, `codec`: the requests and responses as plain values, and their protobuf encoding.
 - `json_calls`: call a state machine without importing its class.
 - `status`, `group_view`, `outages`: the status of a whole cluster, and its warnings.
-- `figures`: how rows of figures are shown; `archives`, `handlers`, `record_groups` and `split_progress` declare them.
+- `figures`: how rows of figures are shown; `archives`, `handlers`, `record_groups`, `split_progress` and
+  `table_sizes` declare them.
 - `redundancy`: how many replicas of each group run and have caught up, and which nodes may stop.
 - `bootstrap`, `members`, `machines`: create a cluster, and change its members and state machines.
 - `splits`: multiply the shards of a state machine.

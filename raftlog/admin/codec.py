@@ -21,6 +21,7 @@ from raftlog.admin.values import (
     SnapshotProgress,
     SplitStatus,
     StartProgress,
+    TableStatus,
     TakenSnapshot,
 )
 from raftlog.core.digests import WrongStateRecord
@@ -54,6 +55,7 @@ ARCHIVE_REPORT = StructCodec(ArchiveReport, pb.ReportArchiveRequest)
 ARCHIVE_RESPONSE = StructCodec(ArchiveResponse, pb.ReportArchiveReply)
 PLACEMENT_CHANGE = StructCodec(PlacementChange, pb.PlacementChange)
 PLACEMENT_STATUS = StructCodec(PlacementStatus, pb.PlacementStatus)
+TABLE_STATUS = StructCodec(TableStatus, pb.TableStatus)
 SPLIT_STATUS = StructCodec(SplitStatus, pb.SplitStatus)
 _members = StructCodec(Member, pb.Member)
 member_message, read_member = _members.message, _members.read

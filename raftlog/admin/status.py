@@ -21,11 +21,12 @@ from raftlog.admin.group_view import GroupView, group_views, machines_suffix, me
 from raftlog.admin.handlers import HANDLERS
 from raftlog.admin.record_groups import RECORD_GROUPS
 from raftlog.admin.split_progress import SPLITS
+from raftlog.admin.table_sizes import TABLE_SIZES
 from raftlog.core.ids import META_GROUP
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.text import natural_key
 
-FIGURES: Sequence[Figures[Any]] = (SPLITS, RECORD_GROUPS, ARCHIVES, HANDLERS)
+FIGURES: Sequence[Figures[Any]] = (SPLITS, TABLE_SIZES, RECORD_GROUPS, ARCHIVES, HANDLERS)
 """The kinds of rows that nodes report, in the order in which they are shown."""
 MAX_CLOCK_OFFSET = 2.0
 """Seconds by which log time may differ from a node's clock without a warning."""

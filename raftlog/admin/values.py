@@ -54,6 +54,18 @@ class AddedMachine(msgspec.Struct, frozen=True, kw_only=True):
     """The `module:Class` from which the node loaded the class."""
 
 
+class TableStatus(msgspec.Struct, frozen=True, kw_only=True):
+    """The size of one table in one replica."""
+
+    group: int
+    machine: str
+    """The name of the state machine or shard."""
+    name: str
+    rows: int
+    bytes: int
+    """The size of the encoded keys and values. The file is larger."""
+
+
 class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The progress of a split. A cancelled split has only a name and a problem."""
 

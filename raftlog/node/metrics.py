@@ -171,6 +171,8 @@ class GroupMeasures(msgspec.Struct, frozen=True, kw_only=True):
     timers_overdue: Micros
     """How long the earliest timer has been due; 0 unless this node leads."""
     handlers: Sequence[HandlerStatus] = ()
+    tables: Mapping[str, tuple[int, int]] = {}
+    """The rows and bytes of each table; empty while the state is unusable, and for the parent of a split."""
     proposed: int
     """The number of commands that this node has proposed as leader and not applied yet."""
     reads: int

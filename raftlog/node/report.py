@@ -110,6 +110,11 @@ class NodeReport:
                     group,
                 )
 
+    def _table_sizes(self, replica: Replica) -> dict[str, tuple[int, int]]:
+        queue = replica.apply_queue
+        sizes = queue.table_watch.sizes if queue.can_serve and not replica.raft.state.fence.reason else {}
+        return {} if sizes and self._machines.listed.topology.is_parent(replica.group) else sizes
+
     def _group_measures(self, replica: Replica) -> GroupMeasures:
         applier, progress = replica.applier, replica.snapshot_schedule.progress
         snapshots = self._context.wal.snapshots.all(replica.group)
@@ -121,6 +126,7 @@ class NodeReport:
             timers=len(applier.timers),
             timers_overdue=replica.timer_schedule.overdue,
             handlers=replica.handler_statuses(),
+            tables=self._table_sizes(replica),
             proposed=replica.proposals.unapplied_commands,
             reads=replica.waiting_reads,
             queues=replica.proposals.queues,

@@ -1638,6 +1638,7 @@ class StatusReply(_message.Message):
     LIST_CHANGES_FIELD_NUMBER: _builtins.int
     RECORD_GROUPS_FIELD_NUMBER: _builtins.int
     CONDITIONS_FIELD_NUMBER: _builtins.int
+    TABLES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.int
     boot: _builtins.int
     cluster_id: _builtins.int
@@ -1732,6 +1733,10 @@ class StatusReply(_message.Message):
     def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Condition]:
         """an earlier release sends only the sentences, as `impairments`"""
 
+    @_builtins.property
+    def tables(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableStatus]:
+        """of the replicas that have a usable state"""
+
     def __init__(
         self,
         *,
@@ -1770,16 +1775,52 @@ class StatusReply(_message.Message):
         list_changes: _builtins.int = ...,
         record_groups: _abc.Iterable[Global___RecordGroupStatus] | None = ...,
         conditions: _abc.Iterable[Global___Condition] | None = ...,
+        tables: _abc.Iterable[Global___TableStatus] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "can", b"can", "direct", b"direct", "load", b"load", "placement", b"placement", "restored", b"restored", "retention", b"retention", "start", b"start", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "conditions", b"conditions", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "record_groups", b"record_groups", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready", "archives", b"archives", "boot", b"boot", "build", b"build", "can", b"can", "client_address", b"client_address", "cluster_id", b"cluster_id", "conditions", b"conditions", "direct", b"direct", "disconnected", b"disconnected", "forming", b"forming", "groups", b"groups", "handlers", b"handlers", "http_url", b"http_url", "impairments", b"impairments", "list_changes", b"list_changes", "load", b"load", "machines", b"machines", "name", b"name", "node_id", b"node_id", "peer_address", b"peer_address", "pid", b"pid", "placement", b"placement", "protocol_version", b"protocol_version", "record_groups", b"record_groups", "restored", b"restored", "retention", b"retention", "runtime", b"runtime", "same_releases", b"same_releases", "serving", b"serving", "sought_by", b"sought_by", "splits", b"splits", "start", b"start", "tables", b"tables", "version", b"version", "waits_for", b"waits_for", "why_not_ready", b"why_not_ready"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__why_not_ready: _TypeAlias = _typing.Literal["why_not_ready"]  # noqa: Y015
     _WhichOneofArgType__why_not_ready: _TypeAlias = _typing.Literal["_why_not_ready", b"_why_not_ready"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__why_not_ready) -> _WhichOneofReturnType__why_not_ready | None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class TableStatus(_message.Message):
+    """The size of one `Table` of a user's class."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    GROUP_FIELD_NUMBER: _builtins.int
+    MACHINE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    ROWS_FIELD_NUMBER: _builtins.int
+    BYTES_FIELD_NUMBER: _builtins.int
+    group: _builtins.int
+    machine: _builtins.str
+    """the name of the state machine or shard"""
+    name: _builtins.str
+    rows: _builtins.int
+    bytes: _builtins.int
+    """of the encoded keys and values"""
+    def __init__(
+        self,
+        *,
+        group: _builtins.int = ...,
+        machine: _builtins.str = ...,
+        name: _builtins.str = ...,
+        rows: _builtins.int = ...,
+        bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "group", b"group", "machine", b"machine", "name", b"name", "rows", b"rows"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TableStatus: _TypeAlias = TableStatus  # noqa: Y015
 
 @_typing.final
 class Condition(_message.Message):

@@ -9,7 +9,7 @@ import msgspec
 from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
 from raftlog.admin.record_groups import RECORD_GROUPS, RecordGroupStatus
-from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, TakenSnapshot
+from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, TableStatus, TakenSnapshot
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
@@ -105,6 +105,7 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     listed: GroupList = NO_GROUPS
     placement: PlacementStatus | None = None
     handlers: tuple[HandlerStatus, ...] = ()
+    tables: tuple[TableStatus, ...] = ()
     splits: tuple[SplitStatus, ...] = ()
     record_groups: tuple[RecordGroupStatus, ...] = ()
 
@@ -185,6 +186,7 @@ def node_status(
         listed=NO_GROUPS if node is None else node.machines.listed,
         placement=None if node is None else node.placer.status,
         handlers=() if measures is None else tuple(_handlers(measures)),
+        tables=() if measures is None else tuple(_tables(measures)),
         splits=() if node is None else SplitStatus.all_of(node.machines.listed),
         record_groups=tuple(chain(*context.front_end_figures.get(RECORD_GROUPS.key, {}).values())),
     )
@@ -195,6 +197,14 @@ def _handlers(measures: NodeMeasures) -> Iterator[HandlerStatus]:
     for group in measures.groups:
         if (name := names.get(group.status.group)) is not None:
             yield from (msgspec.structs.replace(status, machine=name) for status in group.handlers)
+
+
+def _tables(measures: NodeMeasures) -> Iterator[TableStatus]:
+    names = {machine.group: machine.name for machine in measures.machines}
+    for group in measures.groups:
+        if (machine := names.get(id := group.status.group)) is not None:
+            for name, (rows, size) in group.tables.items():
+                yield TableStatus(group=id, machine=machine, name=name, rows=rows, bytes=size)
 
 
 def _why_not_ready(node: Node | None, start: StartProgress | None) -> str:

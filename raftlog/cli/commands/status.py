@@ -100,7 +100,7 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
     `raftlog handlers list`. `splits` has the progress of running splits, and `record_groups` the state of the
     groups that store spread topics. `code` has the code in force of each of your own state machines and shards,
-    and the nodes with other code.
+    and the nodes with other code. `tables` has the rows and bytes of each table in each state machine or shard.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from raftlog.machine import inheritance
 from raftlog.machine.atomic.limits import TableLimitExceeded
+from raftlog.machine.atomic.paging import answer_page_query
 from raftlog.machine.atomic.state import AtomicState
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.table import Table
@@ -27,6 +28,7 @@ _HOOKS: Final = (*inheritance.HOOKS, "release_session_bindings", "adopt_shard_nu
 _REBUILD_RETRY: Final = 200_000
 """Microseconds after which a client may repeat a query that has met a damaged file."""
 _OK: Final = Kind.OK
+_BAD_COMMAND: Final = Kind.BAD_COMMAND
 _COMMAND: Final = Mode.COMMAND
 
 
@@ -159,7 +161,10 @@ def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
     def atomic_query(self: Any, body: bytes) -> Result:
         store: Store = self._raftlog_store
         try:
-            return query(self, body) if store.is_in_call() else store.run(self, Mode.QUERY, query, self, body)
+            result = (
+                query(self, body) if store.is_in_call() else store.run(self, Mode.QUERY, query, self, body)
+            )
+            return (answer_page_query(self, body) or result) if result.kind is _BAD_COMMAND else result
         except LocalFailure as failure:
             return refusal(
                 Kind.FAILED, f"{failure}: try again, or ask another node", retry_after=_REBUILD_RETRY

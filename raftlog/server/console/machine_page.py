@@ -16,6 +16,8 @@ import msgspec
 from aiohttp import web
 
 from raftlog.admin.record_groups import RecordGroupStatus, known_record_groups
+from raftlog.admin.table_sizes import TABLE_SIZES
+from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
 from raftlog.machine.calls import method_named
 from raftlog.machine.errors import MachineError
@@ -143,13 +145,20 @@ class MachinePages:
     async def _view(self, request: web.Request) -> web.Response:
         machine, page_request, page = await self._parse_request(request)
         forms = self._forms(machine, page)
+        has_tables = machine.kind._state is not None and bool(machine.kind._state.table_names)
         if (kind := _typed_class(machine)) is None:
             page.line("This state machine takes raw bytes, and has no named methods.")
+        elif has_tables and not machine.shards and page.get("table_name"):
+            page.line(page.link("Overview"))  # the view's queries may read a whole table
         elif kind.console_view:
             await self._fill(page, machine, lambda: resolve_name(kind.console_view)(page))
         else:
             await self._fill(
                 page, machine, partial(_default_view, page, kind, forms, sharded=bool(machine.shards))
+            )
+        if has_tables:
+            await self._fill(
+                page, machine, partial(self._show_tables, page, machine, is_past=bool(page_request.at))
             )
         return json_response(
             {
@@ -171,6 +180,20 @@ class MachinePages:
                 "refreshes": page.refreshes and not page_request.at,
             }
         )
+
+    async def _show_tables(self, page: ConsolePage, machine: TargetMachine, *, is_past: bool) -> None:
+        if not machine.shards:
+            from raftlog.server.console.table_view import show_tables  # other classes need no sqlite3
+
+            await show_tables(page)
+            return
+        if not is_past:
+            tables = TABLE_SIZES.collect((await self._poller.statuses()).values())
+            for line in TABLE_SIZES.describe(
+                [each for each in tables if machine_name_in(each.machine) == machine.name]
+            ):
+                page.line(sentence(line))
+        page.line("Each shard has its own tables: choose a shard above to see their rows.")
 
     async def _call(self, request: web.Request) -> web.Response:
         machine, page_request, page = await self._parse_request(request)

@@ -33,6 +33,8 @@ def test_rows_become_gauges():
     assert samples == {
         ("split_remaining_parents", ("name", "counter")): 3,
         ("split_stalled", ("name", "counter")): 1,
+        ("table_rows", ("name", "shop.1"), ("table", "orders")): 6,
+        ("table_bytes", ("name", "shop.1"), ("table", "orders")): 70,
         ("record_group_partitions", group): 1,
         ("record_group_bytes", group): 2,
         ("record_group_undelivered", group): 3,

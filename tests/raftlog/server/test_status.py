@@ -1,7 +1,7 @@
 """Every field of a node's status is written to the protobuf reply, also after one is renamed."""
 
 from raftlog.admin.record_groups import RecordGroupStatus
-from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress
+from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress, TableStatus
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
 from raftlog.core.group_list import GroupList, ListedGroup
@@ -89,6 +89,7 @@ NODE = NodeStatus(
             is_first=True,
         ),
     ),
+    tables=(TableStatus(group=7, machine="shop.1", name="orders", rows=6, bytes=70),),
     record_groups=(
         RecordGroupStatus(
             name="topics.1",

@@ -1,0 +1,79 @@
+"""The built-in query for pages of rows."""
+
+import datetime as dt
+from enum import Enum
+from typing import NamedTuple
+from uuid import UUID
+
+import msgspec
+import pytest
+
+from raftlog import Machine, Table
+from raftlog.machine.atomic.paging import PageQuery, TablePage
+from raftlog.machine.result import Kind
+
+
+class Size(Enum):
+    SMALL = 1
+    LARGE = 2
+
+
+class Place(NamedTuple):
+    room: bytes
+    day: dt.date
+
+
+def filled(key_type, keys):
+    class Rows(Machine):
+        rows: Table[key_type, int]
+
+    (machine := Rows()).rows = {key: number for number, key in enumerate(keys)}
+    return machine
+
+
+def ask(machine, **asked):
+    call = "_raftlog_table_page", msgspec.msgpack.encode(PageQuery("rows", **asked))
+    return machine.query(msgspec.msgpack.encode(call))
+
+
+def page(machine, **asked):
+    return msgspec.msgpack.decode(msgspec.msgpack.decode(ask(machine, **asked).body), type=TablePage)
+
+
+@pytest.mark.parametrize(
+    "key_type, keys",
+    [
+        (str, ["1", "[", "é"]),
+        (bytes, [b"\0", b"0x", b"a", b"\xff"]),
+        (int, [-1, 0, 2**70 + 1]),
+        (bool, [False, True]),
+        (Size, list(Size)),
+        (UUID, [UUID(int=1), UUID(int=2)]),
+        (dt.datetime, [dt.datetime(2020, 1, day, tzinfo=dt.UTC) for day in (1, 2)]),
+        (tuple[str, tuple[int, ...]], [("a", (1,)), ("a", (2, 3))]),
+        (Place, [Place(b"\xff", dt.date(2020, 1, day)) for day in (1, 2)]),
+    ],
+)
+def test_a_shown_key_can_be_typed(key_type, keys):
+    rows = page(machine := filled(key_type, keys)).rows
+    assert [number for _, number in rows] == list(range(len(keys)))
+    for key, number in rows:
+        assert page(machine, start=str(key)).rows == rows[number:]
+        assert page(machine, prefix=str(key)).rows == [rows[number]]
+
+
+@pytest.mark.parametrize(
+    "asked", [{"start": "x"}, {"prefix": "[1, 2, 3]"}, {"prefix": "[" * 5000}, {"cursor": "z"}]
+)
+def test_a_wrong_key_is_explained(asked):
+    assert "no key of rows" in page(filled(tuple[int, int], []), **asked).problem
+
+
+def test_a_page_reads_only_its_own_rows_and_never_shows_damage():
+    machine, statements = filled(int, range(2000)), []
+    page(machine)
+    (connection := machine._raftlog_store.file._connection).set_trace_callback(statements.append)
+    assert page(machine, start="1500").rows == [[key, key] for key in range(1500, 1550)]
+    assert 0 < len(statements) < 20
+    connection.execute("update records set body = x'00'")
+    assert ask(machine).kind is Kind.FAILED
