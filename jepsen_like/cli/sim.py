@@ -52,7 +52,7 @@ from jepsen_like.sim.swarm import (
     has_placement,
     seeds_with,
 )
-from jepsen_like.sim.swarm.features import FEATURES, choose_features
+from jepsen_like.sim.swarm.features import FEATURES, choose_features, feature_gates
 from jepsen_like.sim.tiers import NoSuchSimulator, gates, simulator
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
@@ -162,12 +162,15 @@ def sim(
         resume=resume,
         fail_fast=fail_fast,
     )
+    required = ONLY_MAINTENANCE_GATES if maintenance else ()
+    if campaign.combines_features and not simulator_name:
+        required = tuple(feature_gates(campaign.first_seed, feature))
     return run_campaign(
         campaign,
         total=seeds,
         with_gates=not no_gates and machine is None,
         as_json_wanted=as_json,
-        required=ONLY_MAINTENANCE_GATES if maintenance else (),
+        required=required,
     )
 
 

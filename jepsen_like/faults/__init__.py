@@ -64,7 +64,7 @@ from jepsen_like.faults.infrastructure import (
     WallJump,
     Wipe,
 )
-from jepsen_like.faults.machine_code import ChangeClass, FailAlone, Poison, SlowCommands
+from jepsen_like.faults.machine_code import ChangeClass, DamageTables, FailAlone, Poison, SlowCommands
 from jepsen_like.faults.operations import (
     LAST_RELEASE_LEVEL,
     NEXT_RELEASE,
@@ -122,6 +122,7 @@ __all__ = [
     "CutOff",
     "Damage",
     "DamageSnapshot",
+    "DamageTables",
     "Delay",
     "DiskFails",
     "DiskFull",

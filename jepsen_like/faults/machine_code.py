@@ -29,6 +29,17 @@ class FailAlone(Fault, frozen=True, kw_only=True):
     how: Literal["file", "memory"]
 
 
+class DamageTables(Fault, frozen=True, kw_only=True):
+    """Records in the scratch files of a running node's tables get a flipped bit, or are lost.
+
+    A node that has not met the damage after `span` is restarted, which gives it new files.
+    """
+
+    node: str
+    how: Literal["flip", "lose"]
+    span: Micros
+
+
 class SlowCommands(Fault, frozen=True, kw_only=True):
     """A period in which each batch of commands takes `latency` to apply on one node."""
 

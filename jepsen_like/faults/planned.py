@@ -30,7 +30,7 @@ from jepsen_like.faults.infrastructure import (
     WallJump,
     Wipe,
 )
-from jepsen_like.faults.machine_code import ChangeClass, FailAlone, Poison, SlowCommands
+from jepsen_like.faults.machine_code import ChangeClass, DamageTables, FailAlone, Poison, SlowCommands
 from jepsen_like.faults.operations import (
     AddGroup,
     AtSplitStep,
@@ -85,6 +85,7 @@ AnyFault: TypeAlias = (
     | RemoveGroup
     | ChangeClass
     | FailAlone
+    | DamageTables
     | SlowCommands
     | Poison
     | CorrectClocks

@@ -93,6 +93,8 @@ def short_fault_text(fault: AnyFault | FixtureOnly) -> str:
             return f"{fault.node} runs class {fault.to} of the machine"
         case faults.FailAlone():
             return f"a command fails on {fault.node} alone: {fault.how}"
+        case faults.DamageTables():
+            return f"the tables of {fault.node} are damaged: {fault.how}"
         case faults.SlowCommands():
             return f"commands of {fault.node} take {span_text(fault.latency)}"
         case faults.Poison():

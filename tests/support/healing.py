@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -46,6 +47,8 @@ class HealingCluster:
         self.disks: dict[str, SimDisk] = {}
         self.sync_seconds: dict[str, float] = {}
         """The duration of a sync, for hosts with a slow disk."""
+        self.files: Path | None = None
+        """The folder in which each process gets a real scratch folder."""
         self.log: list[str] = []
 
     async def start(self, *hosts: str, cluster: InitialCluster | None = LISTED, **options: Any) -> None:
@@ -57,6 +60,9 @@ class HealingCluster:
             )
             ports = SimPorts(self.network, host, disk)
             ports.segment_size = SEGMENT
+            if self.files is not None:
+                ports.scratch_folder = self.files / f"{host}-{len(list(self.files.iterdir()))}"
+                ports.scratch_folder.mkdir()
             server = SimServer(served, ports, clock=self.clock, on_event=partial(self._note, host))
             listens = asyncio.Event()
             self.lives[host] = asyncio.create_task(_live(server, listens))

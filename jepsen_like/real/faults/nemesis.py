@@ -32,6 +32,7 @@ SimulatedOnly: TypeAlias = (
     | faults.RemoveGroup
     | faults.ChangeClass
     | faults.FailAlone
+    | faults.DamageTables
     | faults.SlowCommands
     | faults.Poison
     | faults.CorrectClocks

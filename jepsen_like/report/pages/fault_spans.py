@@ -57,6 +57,7 @@ def affected_layer(fault: AnyFault) -> str:
             | faults.RemoveGroup()
             | faults.ChangeClass()
             | faults.FailAlone()
+            | faults.DamageTables()
             | faults.SlowCommands()
             | faults.Poison()
             | faults.CorrectClocks()

@@ -18,18 +18,16 @@ class ReceiptDue(Event):
     value: str
 
 
-class CombinedJournals(Journals, KeyValue, emits=[ReceiptDue]):
-    """Journals, a key-value store, and a receipt for each event that the handler has got."""
+class BilledJournals(Journals, emits=[ReceiptDue]):
+    """Journals with fees, and a receipt for each event that the handler has got."""
 
     name = "Journals"
-    version = KeyValue.version
     fee: ClassVar[int] = 1
     """What each value of a journal costs. Deployments change this."""
     receipts: dict[str, list[tuple[str, str]]]
     fees: dict[str, list[int]]
 
     def __init__(self) -> None:
-        KeyValue.__init__(self)
         Journals.__init__(self)
         self.receipts = {}
         self.fees = {}
@@ -53,12 +51,7 @@ class CombinedJournals(Journals, KeyValue, emits=[ReceiptDue]):
     def count_unhandled(self, key: str) -> int:
         return len(self.journals.get(key, ())) - len(self.receipts.get(key, ()))
 
-    def session_ended(self, session: int, context: Context) -> None:
-        KeyValue.session_ended(self, session, context)
-        Journals.session_ended(self, session, context)
-
     def keep_keys(self, owns: Owns) -> None:
-        KeyValue.keep_keys(self, owns)
         Journals.keep_keys(self, owns)
         self.receipts = {key: receipts for key, receipts in self.receipts.items() if owns(key)}
         self.fees = {key: fees for key, fees in self.fees.items() if owns(key)}
@@ -70,10 +63,29 @@ class CombinedJournals(Journals, KeyValue, emits=[ReceiptDue]):
         return super()._append(context, key, value)
 
 
-@handler(CombinedJournals)
+@handler(BilledJournals)
 async def send_receipt(due: ReceiptDue, delivery: Delivery) -> None:
-    await delivery.call(CombinedJournals.add_receipt, due.key, due.value, delivery.key)
+    await delivery.call(BilledJournals.add_receipt, due.key, due.value, delivery.key)
     await asyncio.sleep(0.05)  # a fault in this pause repeats the event
+
+
+class CombinedJournals(BilledJournals, KeyValue):
+    """Journals, and a key-value store for its history."""
+
+    name = "Journals"
+    version = KeyValue.version
+
+    def __init__(self) -> None:
+        KeyValue.__init__(self)
+        BilledJournals.__init__(self)
+
+    def session_ended(self, session: int, context: Context) -> None:
+        KeyValue.session_ended(self, session, context)
+        BilledJournals.session_ended(self, session, context)
+
+    def keep_keys(self, owns: Owns) -> None:
+        KeyValue.keep_keys(self, owns)
+        BilledJournals.keep_keys(self, owns)
 
 
 class MigratedJournals(CombinedJournals, predecessor=CombinedJournals):

@@ -8,6 +8,8 @@ NAME = "journals"
 """The state machine's name in the cluster, whether it is the first or was added."""
 EARLY = "too early"
 """The value that a timer appends if it runs before its time."""
+ROLLED_BACK = "rolled back"
+"""The value that a command of an atomic class appends before it fails."""
 
 
 class Appended(Event):

@@ -11,6 +11,8 @@ from jepsen_like.sim.machines.kv_unversioned_edit import Mended
 from jepsen_like.sim.machines.kv_v1 import Store
 from jepsen_like.sim.machines.kv_v2 import Migrated
 from jepsen_like.sim.machines.sql import Tables, WiderTables
+from jepsen_like.sim.machines.table_journals import MigratedTableJournals, TableJournals
+from jepsen_like.sim.machines.table_journals_edit import DearerMigratedTableJournals, DearerTableJournals
 from jepsen_like.sim.machines.topics import Records
 from jepsen_like.sim.plan import Plan
 from raftlog.machine.applying.sources import declare_code
@@ -32,12 +34,18 @@ _COMBINED_CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
     "journals": (CombinedJournals, DearerJournals, MigratedJournals, DearerMigratedJournals),
 }
 """Version 1, an edit of it, version 2, and an edit of that. A host has one index for all its state machines."""
+_TABLE_CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {
+    **_COMBINED_CLASSES,
+    "journals": (TableJournals, DearerTableJournals, MigratedTableJournals, DearerMigratedTableJournals),
+}
 
-for _classes in (*CLASSES.values(), *_COMBINED_CLASSES.values()):
+for _classes in (*CLASSES.values(), *_COMBINED_CLASSES.values(), _TABLE_CLASSES["journals"]):
     for _kind in _classes:
         declare_code(_kind, declared_code(_kind))  # for the readers of archives and directories
 
 
 def classes_for(plan: Plan) -> Mapping[MachineName, Sequence[type[StateMachine]]]:
     """Return the classes of a plan. In a combined plan, every state machine has two versions."""
+    if plan.has_feature("tables"):
+        return _TABLE_CLASSES
     return _COMBINED_CLASSES if plan.is_combined else CLASSES

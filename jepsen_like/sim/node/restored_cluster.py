@@ -16,6 +16,7 @@ from jepsen_like.faults import NewCluster
 from jepsen_like.sim.node.archiving.checks import open_final_archive
 from jepsen_like.sim.node.archiving.record import ArchiveRecord
 from jepsen_like.sim.node.clients.callers import Caller, ClientWorkload, run_client_process, run_on_hosts
+from jepsen_like.sim.node.clients.combined import CombinedWorkload
 from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.context import client_address
 from jepsen_like.sim.node.hosts.codes import DeclaredCodes
@@ -81,11 +82,16 @@ async def check_new_cluster(world: World, workload: ClientWorkload, fault: NewCl
         return
     if world.listed.groups:
         world.effects.count("new-cluster-of-groups")
+    if isinstance(workload, CombinedWorkload):
+        await check_restored_split(world, workload, file, world.loop.micros)
+        return
     async with _restored_cluster(world, file, hosts[0]) as (network, _):
         await _audit(world, workload, network)
 
 
-async def check_restored_split(world: World, workload: JournalWriters, file: Path, moment: Micros) -> None:
+async def check_restored_split(
+    world: World, workload: JournalWriters | CombinedWorkload, file: Path, moment: Micros
+) -> None:
     """Check that a cluster restored from a step of a split ends that split, and serves each key once (G19).
 
     The backup must have what clients had seen by the virtual time `moment`. The original cluster is shut down.

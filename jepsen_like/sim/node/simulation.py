@@ -29,6 +29,7 @@ from jepsen_like.sim.node.clients.combined import CombinedWorkload
 from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.clients.workloads import Workloads
 from jepsen_like.sim.node.disks.images import content_of, synced_content
+from jepsen_like.sim.node.disks.table_files import small_buffers
 from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
 from jepsen_like.sim.node.recovery import recover
@@ -130,7 +131,8 @@ class Simulation:
         memory = _RAM_DIRECTORY if os.access(_RAM_DIRECTORY, os.W_OK) else None
         with TemporaryDirectory(prefix="jepsen-like-", dir=memory) as folder:
             self.world.files = Path(folder)
-            return self._run()
+            with small_buffers(self.world.trace.counts) if self.plan.has_feature("tables") else nullcontext():
+                return self._run()
 
     def _run(self) -> Run:
         try:
@@ -225,7 +227,7 @@ class Simulation:
             world.trace.count(
                 f"event/run-{'with' if world.trace.counts['event/replica-moved'] else 'without'}-moves"
             )
-        if self._new_cluster is not None and self._own_workload:
+        if self._new_cluster is not None and self._own_workload and not plan.is_combined:
             await check_new_cluster(world, self.workload, self._new_cluster)
         self.workload.check_run(world)
         if isinstance(self.workload, JournalWriters):
@@ -234,6 +236,8 @@ class Simulation:
         elif isinstance(self.workload, KafkaWorkload):
             check = partial(check_restored_topics, world, self.workload)
             await self._check_restores("spread", self.nemesis.spread.restore_points, check)
+        elif self._new_cluster is not None and isinstance(self.workload, CombinedWorkload):
+            await check_new_cluster(world, self.workload, self._new_cluster)
 
     async def _check_restores(
         self, feature: str, restore_points: list[Micros], check: Callable[[Path, Micros], Awaitable[None]]

@@ -111,6 +111,19 @@ def disturb_clocks(plan: Plan, random: Random) -> Plan:
     )
 
 
+def use_tables(plan: Plan, random: Random) -> Plan:
+    """Damage a node's tables in half of the plans, and end a quarter with a restore into a new cluster."""
+    added: list[AnyFault] = []
+    if random.random() < 0.5:
+        at, node = busy_time(random), one_node(random, plan.names[: plan.voters])
+        added.append(
+            faults.DamageTables(at=at, node=node, how=random.choice(("flip", "lose")), span=2 * SECOND)
+        )
+    if random.random() < 0.25:
+        added.append(faults.NewCluster(at=busy_time(random), source="backup"))
+    return with_faults(plan, *added)
+
+
 def _rolling(random: Random, names: Sequence[str]) -> Iterator[tuple[Micros, str]]:
     """Yield a time for each node's restart."""
     first, gap = busy_time(random), random.choice((20_000, 300_000))

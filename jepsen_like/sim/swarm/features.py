@@ -5,9 +5,10 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from random import Random
 
-from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan
 from jepsen_like.sim.swarm import feature_plans
 
+FIRST_TABLES_SEED = 1_000_001_000
 _CLIENTS = "jepsen_like.sim.node.clients"
 _KAFKA = "jepsen_like.sim.node.spread"
 
@@ -28,6 +29,8 @@ class Feature:
     needs_kafka: bool = False
     excludes: Mapping[str, str] = field(default_factory=dict)
     """The features with which the product cannot combine this feature, each with the reason."""
+    first_seed: int = 0
+    """Lower seeds never have the feature, and so keep their plans."""
 
 
 FEATURES = (
@@ -67,6 +70,24 @@ FEATURES = (
     ),
     Feature("resets", "event/leader-lost-by-reset", feature_plans.reset_connections),
     Feature("clocks", "fault/wall-jump", feature_plans.disturb_clocks, gates=("fault/drift",)),
+    Feature(
+        "tables",
+        "event/tables-checked",
+        feature_plans.use_tables,
+        workload=f"{_CLIENTS}.shelf_programs:ShelfPrograms",
+        gates=(
+            "effect/record-read-from-file",
+            "effect/table-damage-met-flip",
+            "effect/table-damage-met-lose",
+            "event/journals-restored",
+            *(
+                f"event/rollback-{how}"
+                for how in ("rejects", "crashes", "bad-row", "bad-attribute", "long-key")
+            ),
+        ),
+        excludes={"history": "the key-value store saves its own state, so its subclasses cannot have tables"},
+        first_seed=FIRST_TABLES_SEED,
+    ),
 )
 
 
@@ -95,7 +116,7 @@ def all_pairs() -> list[Pair]:
 def choose_features(seed: int) -> list[Feature]:
     """Choose each feature for half of the seeds, independently, so that a new feature changes no other choice."""
     rolls = {feature.name: Random(f"{seed}/has {feature.name}").random() for feature in FEATURES}
-    chosen = [feature for feature in FEATURES if rolls[feature.name] < 0.5]
+    chosen = [feature for feature in FEATURES if rolls[feature.name] < 0.5 and seed >= feature.first_seed]
     return [
         feature
         for feature in chosen
@@ -115,8 +136,15 @@ def pairs_met(plan: Plan, coverage: Mapping[str, int]) -> list[Pair]:
     return [Pair(*both) for both in combinations(effective, 2)]
 
 
-def feature_gates() -> Iterator[str]:
-    """Yield the gates of all features, and a gate for each pair that is not excluded."""
-    for feature in FEATURES:
+def feature_gates(first_seed: int = FIRST_RESERVED_SEED, selected: str | None = None) -> Iterator[str]:
+    """Yield the gates of the features and pairs that a campaign can have, if all its plans have the `selected` one."""
+    required = [feature for feature in FEATURES if feature.name == selected]
+    possible = [
+        feature
+        for feature in FEATURES
+        if feature.first_seed <= first_seed and not any(Pair(feature, rival).exclusion for rival in required)
+    ]
+    for feature in possible:
         yield from (feature.evidence, *feature.gates)
-    yield from (pair.counter for pair in all_pairs() if not pair.exclusion)
+    pairs = (Pair(*both) for both in combinations(possible, 2))
+    yield from (pair.counter for pair in pairs if not pair.exclusion)

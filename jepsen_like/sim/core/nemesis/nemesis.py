@@ -121,6 +121,7 @@ class Nemesis:
                 | faults.RemoveGroup()
                 | faults.ChangeClass()
                 | faults.FailAlone()
+                | faults.DamageTables()
                 | faults.SlowCommands()
                 | faults.Poison()
                 | faults.CorrectClocks()

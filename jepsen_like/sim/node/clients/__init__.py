@@ -10,4 +10,5 @@
 - `journal_writers`, `journal_subscribers`, `journal_history`: the clients of a state machine that is split.
 - `linked_table`: a table that links copy to a topic and a second table.
 - `combined`, `receipts`, `past_versions`: the workload of combined plans, and its checks of handlers and history.
+- `shelf_programs`: random commands on tables, which are compared with a model.
 """

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from jepsen_like.sim.machines.combined import CombinedJournals
+from jepsen_like.sim.machines.combined import BilledJournals
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
 from jepsen_like.sim.node.clients.journal_history import reachable_keys, serving_groups
@@ -47,13 +47,13 @@ class Charges(FeatureWorkload):
             if caller.random.random() < 0.25:
                 await self._check(caller, key)
                 return
-            position, fee = await caller.call(CombinedJournals.charge, key)
+            position, fee = await caller.call(BilledJournals.charge, key)
             if position in self._fees.setdefault(key, {}):
                 raise Violation("F5", f"two charges of {key} have the position {position}")
             self._fees[key][position] = fee
 
     async def _check(self, caller: Caller, key: str) -> None:
         acknowledged = dict(self._fees.get(key, {}))
-        found = dict(enumerate(await caller.call(CombinedJournals.read_fees, key)))
+        found = dict(enumerate(await caller.call(BilledJournals.read_fees, key)))
         if not acknowledged.items() <= found.items():
             raise Violation("F5", f"{key} was charged {acknowledged}, and now has the fees {found}")

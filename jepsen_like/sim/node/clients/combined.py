@@ -14,6 +14,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.swarm.features import features_of
 from jepsen_like.sim.verdict import Violation
+from raftlog.core.ids import Micros
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -40,9 +41,12 @@ class CombinedWorkload:
         classes = classes_for(plan)[plan.machine]
         self.machine: Callable[[], StateMachine] = classes[0]
         self.later: Sequence[Callable[[], StateMachine]] = classes[1:]
-        self._parts: list[FeatureWorkload] = [
-            JournalWriters(plan),
-            *(resolve_name(feature.workload)(plan) for feature in features_of(plan) if feature.workload),
+        features = [feature for feature in features_of(plan) if feature.workload]
+        self._journals = JournalWriters(plan)
+        parts: list[FeatureWorkload] = [resolve_name(feature.workload)(plan) for feature in features]
+        self._parts: list[FeatureWorkload] = [self._journals, *parts]
+        self._restorable = [
+            part for part, feature in zip(parts, features, strict=True) if not feature.needs_kafka
         ]
 
     async def run_client(self, caller: Caller, until: float) -> None:
@@ -58,6 +62,13 @@ class CombinedWorkload:
         async with asyncio.TaskGroup() as tasks:
             for part in self._parts:
                 tasks.create_task(part.audit(caller))
+
+    async def audit_restored(self, caller: Caller, moment: Micros) -> None:
+        """Check a new cluster, whose backup was taken at `moment`, after the recovery."""
+        for part in self._restorable:
+            await part.audit(caller)
+        await self._journals.audit_restored(caller, moment)
+        caller.world.trace.count("event/journals-restored")
 
     def check_run(self, world: World) -> None:
         """Run all checks, and count what the operator's requests have achieved."""

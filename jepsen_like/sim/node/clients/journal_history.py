@@ -6,12 +6,13 @@ the final journal, and each call must come after the length that was known when 
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from typing import Literal
 
 from xxhash import xxh64_intdigest
 
-from jepsen_like.sim.machines.journals import EARLY, NAME, Journals
+from jepsen_like.sim.machines.journals import EARLY, NAME, ROLLED_BACK, Journals
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
@@ -57,6 +58,8 @@ class JournalHistory:
 
     def observe(self, key: str, place: int, value: str, now: Micros) -> None:
         """Check and record a value that a client has found at a place of a journal."""
+        if value == ROLLED_BACK:
+            raise Violation("F6", f"a failed command has left a row, an event or a timer of {key}")
         if value == EARLY or now < self.writes[value].due:
             raise Violation("G17", f"a timer of {key} has run early")
         known, _ = self._seen.setdefault((key, place), (value, now))
@@ -121,6 +124,13 @@ def reachable_keys(caller: Caller, keys: Sequence[str]) -> list[str]:
         group for group in serving_groups(caller.world) if host is None or host.id in group.membership.ids
     ]
     return [key for key in keys if any(has_key(group, key) for group in groups)]
+
+
+def calling_by_name(caller: Caller) -> Caller:
+    """Return a caller of the journals, because group 0 may be a key-value store too."""
+    named = copy(caller)
+    named.client = caller.client.machine(NAME)
+    return named
 
 
 def has_key(group: SimGroup, key: str) -> bool:

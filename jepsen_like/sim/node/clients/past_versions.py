@@ -2,12 +2,10 @@
 
 import asyncio
 from contextlib import suppress
-from copy import copy
 
-from jepsen_like.sim.machines.journals import NAME
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
-from jepsen_like.sim.node.clients.journal_history import reachable_keys
+from jepsen_like.sim.node.clients.journal_history import calling_by_name, reachable_keys
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.call_errors import CallFailed, CallUnknown
@@ -28,7 +26,7 @@ class PastVersions(FeatureWorkload):
         self._unknown: set[tuple[str, bytes | None]] = set()
 
     async def run_client(self, caller: Caller, until: float) -> None:
-        caller = _by_name(caller)
+        caller = calling_by_name(caller)
         while not caller.is_over(until):
             try:
                 await caller.call_all_shards(KeyValue.keep_history, _LIMITS)
@@ -39,8 +37,8 @@ class PastVersions(FeatureWorkload):
 
     async def audit(self, caller: Caller) -> None:
         for key in reachable_keys(caller, sorted(self._written)):
-            await self._check_changes(_by_name(caller), key)
-            await self._check_version(_by_name(caller), key)
+            await self._check_changes(calling_by_name(caller), key)
+            await self._check_version(calling_by_name(caller), key)
 
     async def _write_or_read(self, caller: Caller) -> None:
         key = caller.random.choice(_KEYS)
@@ -81,10 +79,3 @@ class PastVersions(FeatureWorkload):
             raise Violation("F2", f"version {version} of {key} was {value!r}, and is read as {found}")
         if version < max(self._written[key]):
             caller.world.trace.count("event/past-version-read")
-
-
-def _by_name(caller: Caller) -> Caller:
-    """Return a caller of the journals, because group 0 may be a key-value store too."""
-    named = copy(caller)
-    named.client = caller.client.machine(NAME)
-    return named

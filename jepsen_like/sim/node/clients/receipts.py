@@ -2,7 +2,7 @@
 
 import asyncio
 
-from jepsen_like.sim.machines.combined import CombinedJournals
+from jepsen_like.sim.machines.combined import BilledJournals
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
 from jepsen_like.sim.node.clients.journal_history import final_state, reachable_keys, serving_groups
@@ -23,7 +23,7 @@ class Receipts(FeatureWorkload):
     async def audit(self, caller: Caller) -> None:
         until = caller.world.loop.time() + _PATIENCE_SECONDS
         for key in reachable_keys(caller, self._keys):
-            while (missing := await caller.call(CombinedJournals.count_unhandled, key)) > 0:
+            while (missing := await caller.call(BilledJournals.count_unhandled, key)) > 0:
                 if caller.is_over(until):
                     raise Violation("F1", f"the handler never gets {missing} events of {key}")
                 await asyncio.sleep(0.2)
@@ -31,7 +31,7 @@ class Receipts(FeatureWorkload):
     def check_run(self, world: World) -> None:
         deliveries: set[str] = set()
         for state in map(final_state, serving_groups(world)):
-            assert isinstance(state, CombinedJournals), state
+            assert isinstance(state, BilledJournals), state
             for key, receipts in state.receipts.items():
                 handled, values = [value for value, _ in receipts], state.journals.get(key, [])
                 if handled != values[: len(handled)]:  # a timer may have run since the audit

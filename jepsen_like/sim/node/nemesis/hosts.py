@@ -8,10 +8,12 @@ from jepsen_like import faults
 from jepsen_like.faults import Skipped
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
 from jepsen_like.sim.node.disks.damage import damage, damage_snapshot
+from jepsen_like.sim.node.disks.table_files import damage_records
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.world import World
 from raftlog.core.ids import META_GROUP, Micros
+from raftlog.machine.atomic.store import store_of
 from raftlog.util.failpoints import parse
 
 STOP_TIMEOUT: Micros = 15_000_000
@@ -184,6 +186,27 @@ class HostFaults:
         host.local_errors.append(
             MemoryError(LOCAL_ERROR_TEXT) if fault.how == "memory" else OSError(errno.EIO, LOCAL_ERROR_TEXT)
         )
+        return f"{host.name}: {fault.how}"
+
+    def damage_tables(self, fault: faults.DamageTables, serial: int) -> str:
+        """Damage the records of all tables on one node, which must rebuild its state once it meets the damage."""
+        host = self._host(fault.node)
+        if (node := host.node) is None:
+            raise Skipped(f"{host.name} does not run")
+        stores = (store_of(node.applier_of(group).machine) for group in node.groups())
+        files = [store.file for store in stores if store and damage_records(store.file, fault.how)]
+        if not files:
+            raise Skipped(f"{host.name} has no records in a file")
+
+        def undo() -> None:
+            if any("a record is missing" in file.failure for file in files):
+                self._world.effects.count(f"table-damage-met-{fault.how}")
+            # The final comparison of states reads every record.
+            if host.node is node and not all(file.failure for file in files):
+                host.kill()
+                host.start()
+
+        self._active_faults.add(serial, fault.span, undo)
         return f"{host.name}: {fault.how}"
 
     def slow_commands(self, fault: faults.SlowCommands, serial: int) -> str:

@@ -142,6 +142,8 @@ class Nemesis:
                 return self._hosts.change_class(fault)
             case faults.FailAlone():
                 return self._hosts.fail_alone(fault)
+            case faults.DamageTables():
+                return self._hosts.damage_tables(fault, serial)
             case faults.SlowCommands():
                 return self._hosts.slow_commands(fault, serial)
             case faults.Failpoint():

@@ -1,0 +1,47 @@
+"""The scratch files of tables: sizes under which a few rows reach SQLite, and damage to the stored records."""
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Literal
+from unittest.mock import patch
+
+from raftlog.machine.atomic import rows, transaction
+from raftlog.machine.atomic.row_file import RowFile
+
+FILE_READS = "effect/record-read-from-file"
+
+
+@contextmanager
+def small_buffers(counts: Counter[str]) -> Iterator[None]:
+    """Make small tables behave like large tables, and count their reads from real files as `FILE_READS`."""
+    find = RowFile.find
+
+    def count_and_find(file: RowFile, *args: Any, **kwargs: Any) -> object:
+        if file.path is not None:
+            counts[FILE_READS] += 1
+        return find(file, *args, **kwargs)
+
+    with (
+        patch.multiple(rows, RECORD_BYTES=200, BUFFER_BYTES=300, _BATCH_BYTES=2_000),
+        patch.object(transaction, "SWEEP_BYTES", 2_000),
+        patch.object(RowFile, "find", count_and_find),
+    ):
+        yield
+
+
+def damage_records(file: RowFile, how: Literal["flip", "lose"]) -> int:
+    """Flip a bit in every second record, or remove those records, and return their number.
+
+    The change goes through the file's own connection, so that no page cache hides it.
+    """
+    if (connection := file._connection) is None or file.failure:
+        return 0
+    records = connection.execute("select rowid, body from records order by owner, start").fetchall()[::2]
+    for id, body in records:
+        if how == "lose":
+            connection.execute("delete from records where rowid = ?", (id,))
+        else:
+            flipped = body[:-1] + bytes((body[-1] ^ 1,))
+            connection.execute("update records set body = ? where rowid = ?", (flipped, id))
+    return len(records)
