@@ -96,7 +96,9 @@ class ModelRun:
         await self.world.start(host, **self.options)
 
     async def restart_all(self) -> None:
-        assert all(self.replica(host).raft.status().first > 1 for host in FIRST_THREE), "a start needs no snapshot"
+        assert all(self.replica(host).raft.status().first > 1 for host in FIRST_THREE), (
+            "a start needs no snapshot"
+        )
         await self.world.kill(*FIRST_THREE)
         await self.world.start(*FIRST_THREE, **self.options)
 
@@ -138,13 +140,23 @@ class ModelRun:
         return self.world.servers[host].node.replica(self.groups[0] if group is None else group)
 
     async def leader(self) -> str:
-        return (await self.wait(lambda: [host for host in FIRST_THREE if self.replica(host).raft.leads], "a leader"))[0]
+        return (
+            await self.wait(
+                lambda: [host for host in FIRST_THREE if self.replica(host).raft.leads], "a leader"
+            )
+        )[0]
 
     async def wait(self, condition, what):
         return await until(condition, TIMEOUT, what=what, interval=0.1)
 
 
-BEFORE_SPLIT = (ModelRun.restart_leader, ModelRun.flip_bits, ModelRun.diverge, ModelRun.wipe, ModelRun.restart_all)
+BEFORE_SPLIT = (
+    ModelRun.restart_leader,
+    ModelRun.flip_bits,
+    ModelRun.diverge,
+    ModelRun.wipe,
+    ModelRun.restart_all,
+)
 AFTER_SPLIT = (ModelRun.lose_records, ModelRun.diverge, ModelRun.wipe, ModelRun.restart_all)
 
 
@@ -160,7 +172,6 @@ def test_random_commands_match_the_model(commands: int, tmp_path) -> None:
 
     with small_buffers(counts):
         run_healing(scenario)
-    print(dict(counts))
     assert counts["succeeded"] + counts["failed"] == commands
     assert 0.22 < counts["failed"] / commands < 0.28
     assert counts[FILE_READS] > commands

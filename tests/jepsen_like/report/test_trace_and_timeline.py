@@ -21,6 +21,7 @@ from jepsen_like.sim.notation import span_text
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.swarm import FIRST_MAINTENANCE_SEED, SPLIT_SEEDS, SPREAD_SEEDS, draw
 from jepsen_like.sim.swarm.archives import FIRST_ARCHIVE_SEED
+from jepsen_like.sim.swarm.features import FIRST_TABLES_SEED
 from jepsen_like.sim.swarm.optional_features import FIRST_GROUPS_SEED, FIRST_LATER_SEED, FIRST_PLACEMENT_SEED
 from jepsen_like.sim.trace import TraceEvent
 from tests.jepsen_like.sim.campaign.fake_simulator import passed
@@ -185,6 +186,7 @@ def test_fault_texts_name_the_nodes_and_the_duration() -> None:
         FIRST_MAINTENANCE_SEED + 18,
         SPLIT_SEEDS.start,
         SPREAD_SEEDS.start,
+        FIRST_TABLES_SEED + 5,
     )
     for seed in (*range(1, 120), *later, FIRST_GROUPS_SEED + 1):
         for fault in (*draw(seed, "node").faults, *draw(seed, "core").faults):

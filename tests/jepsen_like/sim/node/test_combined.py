@@ -8,13 +8,21 @@ import pytest
 from msgspec import structs
 from rich.console import Console
 
-from jepsen_like.faults import AtSplitStep
+from jepsen_like.faults import AddGroup, AtSplitStep, DamageTables, NewCluster
 from jepsen_like.report import feature_pairs
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan, decode, encode
 from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, draw, features
 from jepsen_like.sim.swarm.combined import generate_combined_plan
-from jepsen_like.sim.swarm.features import FEATURES, choose_features, feature_gates, features_of, pairs_met
+from jepsen_like.sim.swarm.features import (
+    FEATURES,
+    FIRST_TABLES_SEED,
+    choose_features,
+    feature_gates,
+    features_of,
+    pairs_met,
+)
+from raftlog import Context
 from raftlog.machine.outbox import Outbox
 from statemachines.kv.history import History
 from statemachines.topics.compaction import Compactor
@@ -31,7 +39,7 @@ def chosen_names(seeds: int) -> list[list[str]]:
 
 def test_each_pair_is_in_about_a_quarter_of_the_plans() -> None:
     counts = Counter(pair for names in chosen_names(200) for pair in combinations(names, 2))
-    assert len(counts) == len(features.all_pairs())
+    assert len(counts) == sum(pair.second.name != "tables" for pair in features.all_pairs())
     assert 25 <= min(counts.values()) <= max(counts.values()) <= 75
 
 
@@ -42,6 +50,24 @@ def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
         plan = draw(seed, "node", span=span)
         assert decode(encode(plan)) == plan
         assert features_of(plan) == choose_features(seed)
+
+
+def test_later_seeds_combine_tables_with_everything_except_history() -> None:
+    chosen = [{each.name for each in choose_features(FIRST_TABLES_SEED + number)} for number in range(100)]
+    counts = Counter(name for names in chosen if "tables" in names for name in names)
+    assert {each.name for each in FEATURES} - counts.keys() == {"history"}
+    assert min(counts.values()) >= 10
+
+
+def test_a_campaign_needs_only_the_gates_that_its_seeds_can_meet() -> None:
+    tables, history = (
+        {"event/tables-checked", "pair/splits+tables"},
+        {"event/past-version-read", "pair/history+splits"},
+    )
+    both = tables | history
+    assert both.intersection(feature_gates(FIRST_COMBINED_SEED)) == history
+    assert both.intersection(feature_gates(FIRST_TABLES_SEED)) == both
+    assert both.intersection(feature_gates(FIRST_TABLES_SEED, "tables")) == tables
 
 
 def test_lower_seeds_keep_their_encoding() -> None:
@@ -92,6 +118,20 @@ def test_a_combined_run_can_be_repeated() -> None:
 
 
 @pytest.mark.slow
+def test_a_run_with_damaged_and_restored_tables_can_be_repeated() -> None:
+    plan = plan_with("tables")
+    damage = DamageTables(at=3_000_000, node="n2", how="flip", span=2_000_000)
+    added = (each for each in plan.faults if isinstance(each, AddGroup))
+    plan = structs.replace(plan, faults=(*added, damage, NewCluster(at=4_000_000, source="backup")))
+    result = run(plan)
+    assert result.outcome == "passed", result.problem
+    assert {"event/tables-checked", "effect/table-damage-met-flip", "event/journals-restored"} <= set(
+        result.coverage
+    )
+    assert run(plan) == result
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "feature, oracle, owner, method, broken",
     [
@@ -99,6 +139,7 @@ def test_a_combined_run_can_be_repeated() -> None:
         ("history", "F2", History, "add", lambda *_: False),
         ("retention", "F3", Partition, "count_expired", lambda self, *_: len(self._segments)),
         ("compaction", "F4", Compactor, "_keeps", lambda *_: False),
+        ("tables", "F6", Context, "begin_again", lambda *_: None),
     ],
 )
 def test_a_workload_finds_a_bug_in_its_feature(monkeypatch, feature, oracle, owner, method, broken) -> None:
