@@ -177,7 +177,9 @@ class Transaction:
 
     def _check_size(self, table: StoredTable, size: int) -> None:
         if self.mode is Mode.COMMAND and size > limits.MAX_CHANGED_BYTES:
-            raise TableLimitExceeded(table.type.place, "changes", size, limits.MAX_CHANGED_BYTES)
+            # The size so far depends on the earlier sweeps, and so on each replica's garbage collection.
+            limit = limits.MAX_CHANGED_BYTES
+            raise TableLimitExceeded(table.type.place, "changes", limit + 1, limit)
 
     def _sweep(self) -> None:
         """Forget the rows that are no longer needed, and stop a command that has changed too much."""
