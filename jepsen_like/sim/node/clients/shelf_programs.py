@@ -18,6 +18,8 @@ from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
 
 _MAX_STEPS = 12
+_FIRST_ROUNDS = 3
+"""The rounds without a pause, which fill the files before the faults begin."""
 _PATIENCE_SECONDS = 20.0
 
 
@@ -25,7 +27,7 @@ class ShelfPrograms(FeatureWorkload):
     """The only writer of the shelves. It repeats a program of unknown outcome before it sends the key's next."""
 
     def __init__(self, plan: Plan) -> None:
-        self._rate = 4 * plan.workload.rate
+        self._rate = 1.5 * plan.workload.rate
         self._keys = journal_keys(plan)[:4]
         self._models = {key: ShelfModel(key) for key in self._keys}
         self._unknown: dict[str, Program] = {}
@@ -35,7 +37,11 @@ class ShelfPrograms(FeatureWorkload):
         if await world.wait_until(
             world.plan.span, lambda: any(world.leader(group.id) for group in serving_groups(world))
         ):
-            await call_repeatedly(calling_by_name(caller), self._rate, until, self._run_or_read)
+            caller = calling_by_name(caller)
+            for _ in range(_FIRST_ROUNDS):
+                if not caller.is_over(until):
+                    await self._call_each_key(caller)
+            await call_repeatedly(caller, self._rate, until, self._call_each_key)
 
     async def audit(self, caller: Caller) -> None:
         until = caller.world.loop.time() + _PATIENCE_SECONDS
@@ -49,8 +55,13 @@ class ShelfPrograms(FeatureWorkload):
         if world.trace.counts[FILE_READS] and world.trace.counts["event/command-rolled-back"]:
             world.trace.count("event/tables-checked")
 
-    async def _run_or_read(self, caller: Caller) -> None:
-        key = caller.random.choice(self._keys)
+    async def _call_each_key(self, caller: Caller) -> None:
+        """Call concurrently, so that failing and succeeding commands share log entries."""
+        async with asyncio.TaskGroup() as tasks:
+            for key in self._keys:
+                tasks.create_task(self._run_or_read(caller, key))
+
+    async def _run_or_read(self, caller: Caller, key: str) -> None:
         with suppress(CallFailed, CallUnknown):
             await (self._check if caller.random.random() < 0.15 else self._run)(caller, key)
 

@@ -23,7 +23,7 @@ def small_buffers(counts: Counter[str]) -> Iterator[None]:
         return find(file, *args, **kwargs)
 
     with (
-        patch.multiple(rows, RECORD_BYTES=200, BUFFER_BYTES=300, _BATCH_BYTES=2_000),
+        patch.multiple(rows, RECORD_BYTES=200, BUFFER_BYTES=300, _BATCH_BYTES=2_000, _SAVED_RECORD_BYTES=180),
         patch.object(transaction, "SWEEP_BYTES", 2_000),
         patch.object(RowFile, "find", count_and_find),
     ):
