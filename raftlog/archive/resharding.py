@@ -1,10 +1,11 @@
 """Multiplies the shards of state machines in a backup, for `raftlog restore --shards`.
 
 The result looks like a backup from after a finished split. It depends only on the backup, the classes and the numbers
-of shards, so `raftlog init` accepts nodes that were restored separately. One parent is in memory at a time.
+of shards, so `raftlog init` accepts nodes that were restored separately. One parent is divided at a time.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from itertools import chain, islice
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from msgspec.structs import replace
 from raftlog.admin.backup.format import LATER_FORMAT, BackupRefused
 from raftlog.admin.backup.reader import BackupContents, BackupReader, check_backup
 from raftlog.admin.backup.restore import machine_of
-from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
+from raftlog.admin.backup.writer import BackupWriter, CannotWrite, scratch_folder, write_state
 from raftlog.checks.division import dry_run_division
 from raftlog.core.group_list import MAX_PLACED_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId
@@ -27,7 +28,9 @@ from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.applying.takeover import StateLost, Takeover
+from raftlog.machine.applying.workspace import Workspace
 from raftlog.machine.division import NotDivisible, why_not_divisible
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.naming import default_name, spec_of_class
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, StreamReader, with_head
@@ -82,9 +85,13 @@ async def multiply_shards(
                 f"sharding {name} lowers the tolerated node failures from {before} to {after}: to keep them, run "
                 f"`raftlog placement replicas {name} {2 * before + 1}` after the restore"
             )
-    with BackupWriter(target, contents.header) as writer, scratch_folder(target) as folder:
+    with (
+        BackupWriter(target, contents.header) as writer,
+        scratch_folder(target) as folder,
+        _local_failures(target),
+    ):
         # Group 0 comes first in the file, but its list needs the children's digests.
-        children: dict[GroupId, tuple[SnapshotMeta, int]] = {}
+        children: dict[GroupId, tuple[SnapshotMeta, ChildState, Workspace]] = {}
         for name in sorted(shards):
             while (split := running_split(listed.splits, name)) and split.next_parent is not None:
                 listed = _divide_next(file, listed, split, classes[name], folder, children, on_warning)
@@ -113,11 +120,20 @@ async def multiply_shards(
                     writer.add_group(manifest, parts)
                 for _ in parts:
                     pass
-        for child in sorted(children):
-            await write(child, [(folder / str(child)).read_bytes()], *children[child])
-            (folder / str(child)).unlink()
+        for group in sorted(children):
+            meta, child, workspace = children.pop(group)
+            await write(group, child.pieces, meta, child.digest)
+            workspace.discard(child.pieces)
         writer.commit()
     return check_backup(target)
+
+
+@contextmanager
+def _local_failures(target: Path) -> Iterator[None]:
+    try:
+        yield
+    except LocalFailure as error:
+        raise CannotWrite(f"cannot write {target}: {error}: check the disk and its free space") from error
 
 
 def _begin(
@@ -185,12 +201,13 @@ def _divide_next(
     split: Split,
     machine: type[StateMachine],
     folder: Path,
-    children: dict[GroupId, tuple[SnapshotMeta, int]],
+    children: dict[GroupId, tuple[SnapshotMeta, ChildState, Workspace]],
     on_warning: Callable[[str], None],
 ) -> GroupList:
-    """Write the next parent's children to `folder`, add their metadata and digests to `children`, and list them."""
+    """Write the next parent's children to `folder`, add them to `children`, and list them."""
     parent = split.parents[len(split.seals)]
-    manifest, pieces = _read_state(file, parent)
+    workspace = Workspace(machine, folder)
+    manifest, pieces = _read_state(file, parent, workspace)
     old = manifest.meta.membership.membership
     if old.versions.level < PLACES_GROUPS:
         raise BackupRefused(
@@ -198,16 +215,18 @@ def _divide_next(
             "without --shards, and then run `raftlog machine split`"
         )
     attempt = Attempt(listed.changes + 1, Membership.of_voters(old.members))
-    for child in _divide(listed.name_of(parent), Applier(machine, group=parent), pieces, split, on_warning):
+    applier = Applier(machine, group=parent, folder=workspace.folder)
+    for child in _divide(listed.name_of(parent), applier, pieces, split, workspace, on_warning):
         head = StreamReader(child.pieces).head()
         membership = attempt.first_membership(head.versions or old.versions, old.restored_at)
         children[child.group] = (
             SnapshotMeta(head.at, MembershipAt(0, membership), head.log_time),
-            child.digest,
+            child,
+            workspace,
         )
-        with (folder / str(child.group)).open("wb") as stream:
-            stream.writelines(child.pieces)
-    metas, digests = zip(*(children[group] for group in split.children_of(parent).values()), strict=True)
+    workspace.discard(pieces)
+    metas, states, _ = zip(*(children[group] for group in split.children_of(parent).values()), strict=True)
+    digests = tuple(state.digest for state in states)
     return steps.start_children(
         steps.update(listed, split, attempt=attempt),
         replace(split, attempt=attempt),
@@ -218,7 +237,12 @@ def _divide_next(
 
 
 def _divide(
-    name: str, parent: Applier, pieces: list[bytes], split: Split, on_warning: Callable[[str], None]
+    name: str,
+    parent: Applier,
+    pieces: Collection[bytes],
+    split: Split,
+    workspace: Workspace,
+    on_warning: Callable[[str], None],
 ) -> Iterator[ChildState]:
     try:
         # The restored nodes check only the children, which this class has written.
@@ -226,9 +250,9 @@ def _divide(
         if deployment is not None and not parent.may_run(deployment.code):
             Takeover(parent, accepts_loss=False).restore(pieces)
         children = split.children_of(parent.group)
-        copy = Applier(parent.class_versions.make, group=parent.group, checks_code=False)
-        copy.restore(pieces)
-        report = dry_run_division(copy, children, split.shards, None)
+        with closing(Workspace(parent.class_versions.make, workspace.folder)) as trial:
+            copy = trial.restore(parent.group, pieces)
+            report = dry_run_division(copy, children, split.shards, None, workspace=trial)
         if report.problem:
             raise NotDivisible(
                 f"{report.problem}. To check real calls instead, restore without --shards, "
@@ -239,7 +263,7 @@ def _divide(
         on_warning(
             f"a backup has no calls, so the callers of {split.name} were not checked: see `raftlog docs splitting`"
         )
-        yield from Division(children, split.shards).of_snapshot(parent, pieces)
+        yield from Division(children, split.shards).of_snapshot(parent, pieces, workspace)
     except StateLost as loss:
         raise BackupRefused(
             f"{name} cannot be divided by this class, because {loss}: use the code from the time of the backup"
@@ -254,11 +278,11 @@ def _count_voters(file: Path) -> int:
         return len(next(BackupReader(source, str(file)).manifests()).meta.membership.membership.voters)
 
 
-def _read_state(file: Path, group: GroupId) -> tuple[Manifest, list[bytes]]:
+def _read_state(file: Path, group: GroupId, workspace: Workspace) -> tuple[Manifest, Collection[bytes]]:
     with file.open("rb") as source:
         reader = BackupReader(source, str(file))
         manifest = next(manifest for manifest in reader.manifests() if manifest.group == group)
-        return manifest, list(islice(reader.parts_after(manifest), len(manifest.own)))
+        return manifest, workspace.save(islice(reader.parts_after(manifest), len(manifest.own)))
 
 
 def _first_head(head: SnapshotHead, listed: GroupList) -> SnapshotHead:

@@ -10,7 +10,7 @@ Whatever else recent or generated calls show in `ShadowShards` is a warning, bec
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -30,12 +30,21 @@ from raftlog.core.entry import Command, encode_commands
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import ChildState, Division
-from raftlog.machine.division import NotDivisible, attributes_marked, has_hook, why_not_divisible
+from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.division import (
+    NotDivisible,
+    attributes_marked,
+    has_hook,
+    shard_of_entry,
+    stored_state,
+    table_names,
+    why_not_divisible,
+)
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.marks import ByKey, Copied
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.shard_key import NotShardable, has_shard_tag, shard_of_key
+from raftlog.machine.shard_key import NotShardable, has_shard_tag
 from raftlog.machine.sharding import (
     MalformedCall,
     call_in,
@@ -103,6 +112,7 @@ def dry_run_division(
     *,
     samples: Sequence[bytes] = (),
     clock: Callable[[], float] = thread_time,
+    workspace: Workspace | None = None,
 ) -> DivisionReport:
     """Divide a state into `children`, which are keyed by their numbers among all `shards`, and verify the result.
 
@@ -111,11 +121,18 @@ def dry_run_division(
     proof. `clock` returns seconds, and limits the work.
 
     Pass None as `recent` if there is no log, as in a backup. Generated commands then stand in for the recent commands.
+    Pass the `workspace` of `copy` if the state may be larger than memory.
+
+    Raises:
+        LocalFailure: a scratch file has failed, so nothing is known about the class.
     """
     try:
-        return _DryRun(copy, children, shards, clock).run(recent, samples=samples)
+        report = _DryRun(copy, children, shards, clock, workspace).run(recent, samples=samples)
     except NotDivisible as error:
-        return DivisionReport(str(error))
+        report = DivisionReport(str(error))
+    if workspace is not None:
+        workspace.check()
+    return report
 
 
 def find_division_problem(
@@ -176,11 +193,17 @@ class _DryRun:
     """One division with its verification."""
 
     def __init__(
-        self, parent: Applier, children: Mapping[int, GroupId], shards: int, clock: Callable[[], float]
+        self,
+        parent: Applier,
+        children: Mapping[int, GroupId],
+        shards: int,
+        clock: Callable[[], float],
+        workspace: Workspace | None = None,
     ) -> None:
         if problem := why_not_divisible(type(parent.machine)):
             raise NotDivisible(problem)
         self._parent = parent
+        self._workspace = workspace or Workspace(parent.class_versions.make)
         self._class = type(parent.machine)
         self._children = children
         self._shards = shards
@@ -197,7 +220,7 @@ class _DryRun:
     def run(
         self, recent: Sequence[bytes] | None, queries: Sequence[bytes] = (), samples: Sequence[bytes] = ()
     ) -> DivisionReport:
-        parent, seconds = self._parent, 0.0
+        parent, workspace, seconds = self._parent, self._workspace, 0.0
         states: dict[GroupId, ChildState] = {}
         self._warn_of_features()
         parent.rewind_as_child(parent.group)  # drops the unhandled events, for which a real split waits
@@ -205,15 +228,19 @@ class _DryRun:
         self._route(samples)
         self._warn_of_timers()
         try:
-            pieces = list(parent.write(parent.capture()))
+            pieces = workspace.save_state(parent)
             probes = list(islice(self._probe_parent(commands, queries), _MAX_PROBES))
             self._stand_ins = list(self._generate_commands()) if recent is None else []
+            workspace.check()
             parent.reset()
             division = Division(self._children, self._shards)
             for part in division.parts:
-                copy = self._restore(parent.group, pieces)  # not timed, because a node forks instead
                 began = self._clock()
-                states |= {child.group: child for child in division.of_copy(copy, part)}
+                copy = division.copy_for(part, parent.group, pieces, workspace)
+                began = (
+                    began if table_names(self._class) else self._clock()
+                )  # a node forks other states instead
+                states |= {child.group: child for child in division.of_copy(copy, part, workspace)}
                 seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
             unseen = self._try_calls(pieces, states, [*(recent or ()), *samples])
@@ -326,7 +353,7 @@ class _DryRun:
         commands: Sequence[tuple[int, bytes]],
     ) -> Iterator[str]:
         for shard, group in sorted(self._children.items()):
-            child = self._restore(group, states[group].pieces)
+            child = self._workspace.restore(group, states[group].pieces)
             for probe in probes:
                 if probe.shard in (None, shard):
                     probe.after[shard] = ask(child, probe.body)
@@ -335,13 +362,14 @@ class _DryRun:
             yield from self._find_misplaced(
                 child, shard, [body for own, body in commands or self._stand_ins if own == shard]
             )
+            self._workspace.discard(child)
         for probe in probes:
             yield from self._compare(probe)
         if has_hook(self._class):
             yield from self._find_leftovers(probes, [body for _, body in commands])
 
     def _try_calls(
-        self, pieces: Sequence[bytes], states: Mapping[GroupId, ChildState], bodies: Sequence[bytes]
+        self, pieces: Collection[bytes], states: Mapping[GroupId, ChildState], bodies: Sequence[bytes]
     ) -> tuple[str, ...]:
         """Run real calls in `ShadowShards`, and generate calls of the other methods. Return those other methods."""
         if not (methods := own_calls(self._class)):
@@ -354,11 +382,13 @@ class _DryRun:
                 if ages[call] <= _MAX_REPEATED:
                     calls.append((ages[call], position, call, body))
         # A command may do nothing on a state that has seen it before, so start from an empty state too.
+        self._workspace.check()
         self._parent.reset()
         self._run_calls(self._parent, {}, [each[2:] for each in reversed(calls)])
-        whole = self._restore(self._parent.group, pieces)
+        whole = self._workspace.restore(self._parent.group, pieces)
         children = {
-            shard: self._restore(group, states[group].pieces) for shard, group in self._children.items()
+            shard: self._workspace.restore(group, states[group].pieces)
+            for shard, group in self._children.items()
         }
         seen = self._run_calls(whole, children, [each[2:] for each in sorted(calls)])
         unseen = [call for call in methods if call.where not in seen]
@@ -388,11 +418,23 @@ class _DryRun:
     def _find_misplaced(self, child: Applier, shard: int, commands: Sequence[bytes]) -> Iterator[str]:
         """Repeat a shard's commands, and report the `ByKey` entries that they store under keys of other shards."""
         names = attributes_marked(self._class, ByKey) if commands else ()
-        earlier = {name: set(getattr(child.machine, name, None) or ()) for name in names}
+        stored, tables = stored_state(child.machine), table_names(self._class)
+        watchers = {
+            name: stored.misplaced_rows(name, shard, self._shards)
+            for name in names
+            if stored and name in tables
+        }
+
+        def keys_in(name: str) -> Iterable[object]:
+            return (
+                watchers[name].keys.values() if name in watchers else getattr(child.machine, name, None) or ()
+            )
+
+        earlier = {name: set(keys_in(name)) for name in names}
         self._repeat(child, commands if names else ())
         for name in names:
-            for key in getattr(child.machine, name, None) or ():
-                if key not in earlier[name] and (own := shard_of_key(key, self._shards)) != shard:
+            for key in keys_in(name):
+                if key not in earlier[name] and (own := shard_of_entry(key, self._shards)) != shard:
                     yield (
                         f"{self._class.__name__}.{name} is marked ByKey, but a command of shard {shard} stores the key "
                         f"{short_repr(key)} of shard {own} there: key it by the shard key, or divide it in keep_keys"
@@ -437,11 +479,6 @@ class _DryRun:
                 yield f"{text}: keep_keys must remove the keys that it does not own, and call an inherited keep_keys"
             elif not attributes_marked(self._class, Copied):
                 self._warnings[probe.call.where] = f"{text}: remove the data in keep_keys, or mark it Copied"
-
-    def _restore(self, group: GroupId, pieces: Sequence[bytes]) -> Applier:
-        applier = Applier(self._parent.class_versions.make, group=group, checks_code=False)
-        applier.restore(pieces)
-        return applier
 
     def _repeat(self, applier: Applier, commands: Sequence[bytes]) -> None:
         applier.intercept_calls(lambda method, *arguments: method(*arguments))

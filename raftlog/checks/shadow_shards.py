@@ -15,7 +15,7 @@ from raftlog.checks.shard_results import ask, changed_values
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
-from raftlog.machine.division import attributes_marked
+from raftlog.machine.division import attributes_marked, shard_of_entry, stored_state
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
 from raftlog.machine.result import Kind, Result
@@ -158,7 +158,7 @@ class ShadowShards:
     def _access_risks(self, call: Call, body: bytes, shard: int, access: KeyAccess) -> Iterator[Risk]:
         for name, key in access.keys:
             with suppress(TypeError, ValueError):  # no entry has such a key
-                if shard_of_key(key, self._shards) != shard:
+                if shard_of_entry(key, self._shards) != shard:
                     yield Risk(
                         call.where,
                         "other_shard",
@@ -210,13 +210,17 @@ class ShadowShards:
         if self._calls_to_skip[call]:
             self._calls_to_skip[call] -= 1
             return {}
-        copies = {name: repr(getattr(self._machine, name, None)) for name in self._copied}
+        copies = {name: self._content_of(name) for name in self._copied}
         self._calls_to_skip[call] = sum(map(len, copies.values())) // _COPIED_BYTES_PER_CALL
         return copies
 
+    def _content_of(self, name: str) -> str:
+        stored = stored_state(self._machine)
+        return repr(getattr(self._machine, name, None)) if stored is None else stored.fingerprint(name)
+
     def _copy_risks(self, call: Call, copies: Mapping[str, str]) -> Iterator[Risk]:
         for name, earlier in copies.items():
-            if repr(getattr(self._machine, name, None)) != earlier:
+            if self._content_of(name) != earlier:
                 yield Risk(
                     f"{self._class.__name__}.{name}",
                     "copied",

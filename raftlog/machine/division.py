@@ -8,7 +8,7 @@ own class and of that class's bases, but not for attributes that subclasses add.
 import inspect
 from collections.abc import Collection, MutableMapping
 from itertools import filterfalse
-from typing import Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from msgspec import inspect as shapes
 
@@ -19,8 +19,11 @@ from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import ShardKey, is_key_type, shard_of_key
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, state_annotations
-from raftlog.machine.values.nodes import unwrapped
-from raftlog.machine.values.type_tree import UnsupportedType, type_tree
+from raftlog.machine.values.nodes import children, unwrapped
+from raftlog.machine.values.type_tree import UnsupportedType, is_table, type_tree
+
+if TYPE_CHECKING:
+    from raftlog.machine.atomic.shards import StoredState
 
 _HOOK = "keep_keys"
 
@@ -63,6 +66,30 @@ def unwrapped_machine(machine: StateMachine) -> StateMachine:
     return machine
 
 
+def table_names(machine: type[StateMachine]) -> tuple[str, ...]:
+    """Return the attributes of a class that are tables."""
+    return () if (state := unwrapped_class(machine)._state) is None else state.table_names
+
+
+def is_atomic(machine: type[StateMachine]) -> bool:
+    """Return whether a class keeps its attributes as bytes between calls."""
+    return bool(getattr(unwrapped_class(machine), "_is_atomic", False))
+
+
+def stored_state(machine: StateMachine) -> "StoredState | None":
+    """Return the encoded state of an atomic class, or None for any other class."""
+    if not is_atomic(type(machine)):
+        return None
+    from raftlog.machine.atomic.shards import StoredState  # other classes must not import SQLite
+
+    return StoredState(unwrapped_machine(machine))
+
+
+def shard_of_entry(key: Any, shards: int) -> int:
+    """Return the shard of a key in a `ByKey` attribute. A table's tuple follows its first part."""
+    return shard_of_key(key[0] if isinstance(key, tuple) and key else key, shards)
+
+
 def declares_division(machine: type[StateMachine]) -> bool:
     """Return whether a class has any mark or hook, apart from a hook that it inherits from a ready-made class."""
     return bool(_marked_attributes(machine)) or any(
@@ -85,7 +112,7 @@ def why_not_divisible(machine: type[StateMachine]) -> str | None:
     """Return why a class does not say how its whole state divides, or None."""
     if not issubclass(machine, Machine):
         return f"{machine.name} cannot be divided, because only a subclass of Machine has shard keys"
-    if hasattr(machine, "use_scratch_folder"):
+    if hasattr(machine, "use_scratch_folder") and not table_names(machine):
         return f"{machine.name} cannot be divided, because it keeps its state in files"
     owners, marked = _hook_owners(machine), _marked_attributes(machine)
     remedy = f"define {_HOOK}(self, owns)"
@@ -97,7 +124,8 @@ def why_not_divisible(machine: type[StateMachine]) -> str | None:
         if ByKey in marks_of(hint) and not _has_shard_keys(hint):
             return (
                 f"{machine.__name__}.{name} is marked ByKey, but is no dict or set whose keys are str, bytes, int, "
-                f"UUID or an enum: remove the mark, and {remedy}"
+                "UUID or an enum, and no Table with such keys or with tuples that begin with such a key: "
+                f"remove the mark, and {remedy}"
             )
     problem = f"{machine.name} does not say how its state divides"
     for part in machine._saving_bases or (() if machine._state else (machine,)):
@@ -117,7 +145,29 @@ def keep_keys(machine: StateMachine, owns: Owns) -> None:
     machine = unwrapped_machine(machine)
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
-    for name in attributes_marked(type(machine), ByKey):
+    names, tables = attributes_marked(type(machine), ByKey), table_names(type(machine))
+    if (stored := stored_state(machine)) is not None:
+        for name in filter(tables.__contains__, names):
+            stored.keep_rows(name, owns)
+    if machine._state is None:
+        _keep_entries(machine, names, owns)
+    else:
+        machine._state.change(
+            machine, _keep_entries, machine, [name for name in names if name not in tables], owns
+        )
+
+
+def skip_foreign_rows(owns: Owns, machine: StateMachine) -> None:
+    """Let a new instance skip the rows that `keep_keys` will remove when it restores. This only saves time and disk."""
+    kind = unwrapped_class(type(machine))
+    if (stored := stored_state(machine)) is not None and not why_not_divisible(kind):
+        for name in filter(table_names(kind).__contains__, attributes_marked(kind, ByKey)):
+            stored.filter_restored_rows(name, owns)
+
+
+def _keep_entries(machine: StateMachine, names: list[str], owns: Owns) -> None:
+    """Divide these dicts and sets, and then call the hooks."""
+    for name in names:
         if not (entries := getattr(machine, name, None)):
             continue
         # Change a container in place, so that it keeps its type, order and factory.
@@ -166,6 +216,10 @@ def _has_shard_keys(hint: Any) -> bool:
                 return False
 
     try:
+        if is_table(table := get_args(hint)[0]):
+            key = unwrapped(type_tree(get_args(table)[0]))
+            is_tuple = isinstance(key, shapes.TupleType | shapes.NamedTupleType)
+            return is_key_type(next(iter(children(key)), key) if is_tuple else key)
         return is_keyed(type_tree(saved_type(without_marks(hint))))
     except UnsupportedType:
         return False

@@ -132,7 +132,7 @@ class SimGroup:
                 children = list(division.of_snapshot(applier, list(applier.write(applier.capture()))))
                 if self._born_with.issuperset(child.digest for child in children):
                     break
-        return {child.group: child.pieces for child in children}
+        return {child.group: list(child.pieces) for child in children}
 
     def with_name(self, problem: AssertionError) -> AssertionError:
         """Return the violation with this group's id in its message. Violations of group 0 are unchanged."""

@@ -5,10 +5,16 @@ The containers are replaced by subclasses, which user code could notice. So only
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from functools import cache, partial
+from itertools import takewhile
+from operator import eq
 from typing import Any, Final
+
+from raftlog.machine.division import stored_state
+from raftlog.machine.shard_key import has_shard_tag
+from raftlog.machine.values.type_tree import is_table
 
 _ONE_KEY: Final = frozenset((
     "__getitem__", "__setitem__", "__delitem__", "__contains__",
@@ -29,19 +35,23 @@ class KeyAccess:
     """The keys that one call has read or written, by attribute."""
 
     def __init__(self, containers: Mapping[str, object]) -> None:
-        self._containers = containers
+        self.containers = list(containers.items())
         self.keys: list[tuple[str, Any]] = []
         self.scanned: dict[str, None] = {}
         """The attributes that the call has used as a whole, as by a loop or `len`."""
 
-    def record(self, container: object, operation: str, arguments: Sequence[Any]) -> None:
+    def record(
+        self, container: object, operation: str, arguments: Sequence[Any], options: Mapping[str, Any]
+    ) -> None:
         """Record an operation, unless the container is a copy that the call has made."""
-        for name in (name for name, each in self._containers.items() if each is container):
+        for name in (name for name, each in self.containers if each is container):
             takes_keys = operation in _GIVEN_KEYS or (
                 operation in _REBUILDING and isinstance(container, frozenset)
             )
             if arguments and operation in _ONE_KEY:
                 self.keys.append((name, arguments[0]))
+            elif operation == "range" and (key := _key_of_range(*arguments, **options)) is not None:
+                self.keys.append((name, key))
             elif (
                 takes_keys and len(arguments) == 1 and isinstance(arguments[0], Mapping | Set | list | tuple)
             ):
@@ -56,21 +66,67 @@ _current = ContextVar[KeyAccess | None]("key access", default=None)
 
 
 @contextmanager
-def watching_keys(machine: object, names: Sequence[str]) -> Iterator[KeyAccess]:
+def watching_keys(machine: Any, names: Sequence[str]) -> Iterator[KeyAccess]:
     """Record how a block uses these attributes of a disposable state machine."""
-    for name in names:
+    stored = stored_state(machine)
+    encoded = [name for name in names if stored and name not in stored.store.tables]
+    live = [name for name in names if name not in encoded]
+    for name in live:
         container = getattr(machine, name, None)
-        if isinstance(container, dict | Set) and "_is_watched" not in vars(type(container)):
+        is_container = isinstance(container, dict | Set) or is_table(type(container))
+        if is_container and "_is_watched" not in vars(type(container)):
             setattr(machine, name, _watched(container))
-    token = _current.set(access := KeyAccess({name: getattr(machine, name, None) for name in names}))
+    token = _current.set(access := KeyAccess({name: getattr(machine, name, None) for name in live}))
     try:
-        yield access
+        with _watching_decoded(stored.store, encoded) if stored else nullcontext():
+            yield access
     finally:
         _current.reset(token)
 
 
+@contextmanager
+def _watching_decoded(store: Any, names: Sequence[str]) -> Iterator[None]:
+    """Watch the containers that an atomic class decodes for a call, until the class encodes them again."""
+    decode, encode = store.decode_attribute, store.encode_attribute
+
+    def decode_watched(name: str, data: bytes) -> Any:
+        value = decode(name, data)
+        if name in names and isinstance(value, dict | Set) and (access := _current.get()) is not None:
+            access.containers.append((name, value := _watched(value)))
+        return value
+
+    def encode_unwatched(name: str, value: Any) -> Any:
+        is_watched = "_is_watched" in vars(type(value))
+        return encode(name, _as_instance_of(type(value).__bases__[0], value) if is_watched else value)
+
+    store.decode_attribute, store.encode_attribute = decode_watched, partial(_unrecorded, encode_unwatched)
+    try:
+        yield
+    finally:
+        del store.decode_attribute, store.encode_attribute
+
+
+def _key_of_range(start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False) -> Any:
+    """Return a key whose shard has all rows in a range of a table, or None if the rows may be in several shards."""
+    if isinstance(prefix, tuple) and prefix:
+        return prefix
+    if isinstance(start, tuple) and isinstance(stop, tuple):
+        return start if start and start[:1] == stop[:1] else None
+    has_bounds = isinstance(start, str | bytes) and type(start) is type(stop)
+    shared = start[: sum(takewhile(bool, map(eq, start, stop)))] if has_bounds else None
+    for stem in (prefix, shared):
+        if isinstance(stem, str | bytes) and has_shard_tag(
+            stem if isinstance(stem, str) else stem.decode("latin-1")
+        ):
+            return stem
+    return None
+
+
 def _watched(container: Any) -> Any:
-    kind = _watching_class(container.__class__)
+    return _as_instance_of(_watching_class(container.__class__), container)
+
+
+def _as_instance_of(kind: Any, container: Any) -> Any:
     if not isinstance(container, frozenset):  # which may be a default that all instances share
         with suppress(TypeError):  # only classes that are written in Python allow this
             container.__class__ = kind
@@ -102,8 +158,12 @@ def _run(
     container: object, name: str, operation: Callable[..., Any], /, *arguments: Any, **options: Any
 ) -> Any:
     if (access := _current.get()) is not None:
-        access.record(container, name, arguments)
-    token = _current.set(None)  # an operation may be built from others
+        access.record(container, name, arguments, options)
+    return _unrecorded(operation, *arguments, **options)  # an operation may be built from others
+
+
+def _unrecorded(operation: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:
+    token = _current.set(None)
     try:
         return operation(*arguments, **options)
     finally:

@@ -11,6 +11,7 @@ from msgspec import inspect as types
 from sortedcontainers import SortedList
 
 from raftlog.checks.generate.values import MAX_CONSTANT, KnownValues, ValueGenerator
+from raftlog.machine.division import stored_state
 from raftlog.machine.method import Call
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.serialization import USER_ERRORS
@@ -35,7 +36,9 @@ def calls_for(
     The methods take turns, so a caller may stop at any point.
     """
     random = Random(0)
-    entries = [list(islice(_scalars(entry), _VALUES_PER_ENTRY)) for entry in _sample(machine)]
+    stored = stored_state(machine)
+    roots = [machine] if stored is None else stored.sample(_ENTRIES_PER_CONTAINER)
+    entries = [list(islice(_scalars(entry), _VALUES_PER_ENTRY)) for root in roots for entry in _sample(root)]
     entries += [[key] for key in keys[-_ENTRIES_PER_CONTAINER:]]
     random.shuffle(entries)
     values, seen = (

@@ -11,6 +11,7 @@
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
 - `atomic_access`: reads an atomic state from other threads, and deletes the files of discarded states.
 - `children`: divides the state into the first snapshots of a split's children.
+- `workspace`: holds the copies and snapshots that a division needs, in memory or in files.
 - `handler_modules`, `class_warnings`: find handlers that would not run, and other mistakes that would show late.
 - `dependencies`: the libraries, variables and files that a class uses.
 """

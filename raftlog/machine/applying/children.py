@@ -4,7 +4,7 @@ Every child gets all sessions and idempotency keys, because those tables do not 
 of its call, and a timer without a key runs in every child.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -13,7 +13,8 @@ import xxhash
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
-from raftlog.machine.division import NotDivisible, Owns, keep_keys, unwrapped_class
+from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.division import NotDivisible, Owns, keep_keys, skip_foreign_rows, unwrapped_class
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, shard_of
 from raftlog.machine.typed_machine import method_name_in
@@ -28,13 +29,15 @@ class ChildState(msgspec.Struct, frozen=True):
     group: GroupId
     digest: int
     """The digest of the whole state, with which the child's running digest begins."""
-    pieces: list[bytes]
+    pieces: Collection[bytes]
+    """The snapshot's stream, which is readable until its `Workspace` is closed."""
 
 
 class Division:
     """The division of one parent into `children`, which are keyed by their numbers among all `shards`.
 
-    The methods raise `NotDivisible`, or whatever the state machine's own code raises.
+    The methods raise `NotDivisible`, `LocalFailure`, or whatever the state machine's own code raises. Without a
+    workspace, all copies and snapshots are in memory.
     """
 
     def __init__(self, children: Mapping[int, GroupId], shards: int) -> None:
@@ -44,24 +47,39 @@ class Division:
         self.parts = [numbers[start::_FAN_OUT] for start in range(min(_FAN_OUT, len(numbers)))]
         """The shards that each copy of the parent's state keeps."""
 
-    def of_snapshot(self, parent: Applier, pieces: Sequence[bytes]) -> Iterator[ChildState]:
+    def of_snapshot(
+        self, parent: Applier, pieces: Collection[bytes], workspace: Workspace | None = None
+    ) -> Iterator[ChildState]:
         """Yield all children of a serialized state of `parent`, which stays unchanged."""
+        workspace = workspace or Workspace(parent.class_versions.make)
         for part in self.parts:
-            copy = Applier(parent.class_versions.make, group=parent.group)
-            copy.restore(pieces)
-            yield from self.of_copy(copy, part)
+            yield from self.of_copy(self.copy_for(part, parent.group, pieces, workspace), part, workspace)
 
-    def of_copy(self, copy: Applier, part: Sequence[int]) -> Iterator[ChildState]:
+    def copy_for(
+        self, part: Sequence[int], group: GroupId, pieces: Collection[bytes], workspace: Workspace
+    ) -> Applier:
+        """Restore a parent's snapshot for `of_copy` with the same part."""
+        owns = Owns(part, self._children, self._shards)
+        return workspace.restore(group, pieces, partial(skip_foreign_rows, owns))
+
+    def of_copy(
+        self, copy: Applier, part: Sequence[int], workspace: Workspace | None = None
+    ) -> Iterator[ChildState]:
         """Yield the children in one of the `parts`. This destroys the copy's state."""
-        if (rest := self._keep(copy, part)) is not None:
-            yield from rest.of_snapshot(copy, list(copy.write(copy.capture())))
+        workspace = workspace or Workspace(copy.class_versions.make)
+        rest = self._keep(copy, part)
+        state = ChildState(copy.group, copy.digest, workspace.save_state(copy))
+        workspace.discard(copy)
+        if rest is None:
+            yield state
         else:
-            yield ChildState(copy.group, copy.digest, list(copy.write(copy.capture())))
+            yield from rest.of_snapshot(copy, state.pieces, workspace)
+            workspace.discard(state.pieces)
 
     def reduce_to(self, copy: Applier, shard: int) -> None:
         """Turn a copy into one child, in the same rounds as `of_copy`, because a hook's result may depend on them."""
         if (rest := self._keep(copy, next(part for part in self.parts if shard in part))) is not None:
-            copy.restore(list(copy.write(copy.capture())))
+            copy.restore(copy.write(copy.capture()))
             rest.reduce_to(copy, shard)
 
     def _keep(self, copy: Applier, part: Sequence[int]) -> "Division | None":

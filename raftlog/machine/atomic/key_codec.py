@@ -37,6 +37,10 @@ class KeyCodec:
     def unpack(self, data: bytes) -> Any:
         raise NotImplementedError
 
+    def unpack_first(self, data: bytes) -> Any:
+        """Decode the first part of a tuple, or the whole of any other key."""
+        return self.unpack(data)
+
     def pack_bound(self, key: Any) -> bytes:
         """Encode the start or stop of a range, which may be the first parts of a tuple."""
         return self.pack(key)
@@ -144,6 +148,9 @@ class _Tuple(KeyCodec):
         return self._build(
             [codec.unpack(part.replace(b"\0\xff", b"\0")) for codec, part in zip(cycle(self._parts), parts)]
         )
+
+    def unpack_first(self, data: bytes) -> Any:
+        return self._parts[0].unpack(data[1 : data.index(_PART_END)].replace(b"\0\xff", b"\0"))
 
 
 def _mismatch(expected: str, key: object) -> TypeError:

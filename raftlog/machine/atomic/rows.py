@@ -6,7 +6,7 @@ would silently hide rows. A snapshot also needs far fewer calls into SQLite.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate, chain, pairwise, repeat
 from operator import add, attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -109,6 +109,8 @@ class Rows:
         self._number = number
         self.version = 0
         """Incremented by each change, which invalidates a running `scan`."""
+        self.on_key: Callable[[bytes, bool], None] | None = None
+        """Called with each key that `put` adds or removes, and with whether the key now exists."""
         self._reset()
 
     def _reset(self) -> None:
@@ -155,6 +157,8 @@ class Rows:
             values.insert(at, value)
             rows, growth = 1, len(key) + len(value)
         if growth:
+            if rows and self.on_key is not None:
+                self.on_key(key, rows > 0)
             self.count += rows
             self.size += growth
             record.size += growth + rows * _ROW_BYTES

@@ -184,6 +184,8 @@ class AtomicState(ClassState):
                     restore_attribute(
                         b"".join(encode_as_dict(head.totals.rows, batches, self.saved_types[name]))
                     )
+                elif (select := store.row_filters.pop(name, None)) is not None:
+                    store.tables[name].rows.load(self._converted(name, head.signature, select(batches)))
                 elif name in self.tables and not needs_conversion(self.tables[name], head.signature):
                     store.tables[name].rows.load_packed(batches.packed, head.totals)
                 elif name in self.tables:

@@ -2,12 +2,12 @@
 
 import copy
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.machine.atomic.row_file import RowFile
-from raftlog.machine.atomic.rows import Rows
+from raftlog.machine.atomic.rows import Batch, Rows
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.local_failure import LocalFailure
@@ -38,6 +38,8 @@ class Store:
         }
         self.attributes: dict[str, bytes] = {}
         self.transaction = self._standing = Transaction(Mode.BULK)
+        self.row_filters: dict[str, Callable[[Iterable[Batch]], Iterable[Batch]]] = {}
+        """Selects the rows that the next restore loads into a table, for a split."""
         self._codecs = codecs
         self._containers: dict[str, Any] = {}
         """An empty copy of each special container that `__init__` has assigned, such as a `defaultdict`."""

@@ -221,6 +221,9 @@ class _Items(ItemsView[K, V]):
 class _Values(ValuesView[V]):
     _mapping: Table[Any, V]
 
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)
+
     def __iter__(self) -> Iterator[V]:
         return (value for _, value in self._mapping.range())
 

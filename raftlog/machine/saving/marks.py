@@ -4,10 +4,13 @@ from typing import Annotated, Any, get_args, get_origin
 
 
 class ByKey:
-    """Marks a dict or set whose keys are shard keys: a split moves each entry to the shard of its key.
+    """Marks a dict, set or table whose keys are shard keys: a split moves each entry to the shard of its key.
+
+    A table with tuples as keys is divided by their first part.
 
     Example:
         carts: Annotated[dict[str, list[str]], ByKey]
+        orders: Annotated[Table[tuple[str, int], Order], ByKey]
     """
 
 

@@ -6,15 +6,24 @@ undone, so the check only reads, and results stay as they are.
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from sortedcontainers import SortedSet
 
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Index
-from raftlog.machine.division import unwrapped_class, unwrapped_machine
-from raftlog.machine.shard_key import shard_of_key
+from raftlog.machine.division import (
+    is_atomic,
+    shard_of_entry,
+    stored_state,
+    unwrapped_class,
+    unwrapped_machine,
+)
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.split_risks import keyed_attributes
 from raftlog.machine.state_machine import MACHINE, TIMERS
 from raftlog.node.applying.apply_queue import Applied, ApplyQueue
@@ -23,19 +32,24 @@ from raftlog.node.context import GroupContext
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
 
+if TYPE_CHECKING:
+    from raftlog.machine.atomic.shards import MisplacedRows, StoredState
+
 _SMALL: Final = 64
 """The max size of a container without an order of insertion that is checked whole after each command."""
 _KEYS_PER_STEP: Final = 1000
 _STEP_SECONDS: Final = 0.05
 """The pause after each step of a scan, for each replica of the node. Scans then take about 1 % of a processor."""
 _SCAN_DELAY_SECONDS: Final = 0.5
+_CONTAINERS: Final = (dict, set, frozenset, SortedSet)
 
 
 class MisplacedKeys:
     """Checks the newest keys before commands are answered, and all keys in the background after each change.
 
     The background scan is complete: it also covers sets, restored states and repairs. The first check only adds speed,
-    and the name of the command.
+    and the name of the command. A table reports each change of its keys, so it is scanned only after a restore or a
+    migration, and when the known misplaced keys are gone.
     """
 
     def __init__(self, context: GroupContext, queue: ApplyQueue, on_event: OnEvent) -> None:
@@ -46,6 +60,7 @@ class MisplacedKeys:
         self._shard, self._shards = (listed.shard, listed.shards) if listed else (0, 0)
         newest = unwrapped_class(queue.applier.class_versions.newest)
         self._names = keyed_attributes(newest) if self._shards > 1 else []
+        self._is_atomic = is_atomic(newest)
         self.is_enabled = bool(self._names)
         self._ends: dict[str, tuple[int, object]] = {}
         """The size and the newest key of each container at its last check."""
@@ -73,6 +88,7 @@ class MisplacedKeys:
                 self._check(name, islice(reversed(dict.keys(container)), count), entries)
             elif len(container) <= _SMALL:
                 self._check(name, _keys_of(container), entries)
+        self._check_tables(entries)
         self.scan_if_changed()
 
     def scan_if_changed(self) -> None:
@@ -85,11 +101,15 @@ class MisplacedKeys:
         queue = self._queue
         while self._scanned != queue.applied and queue.can_serve:
             await asyncio.sleep(_SCAN_DELAY_SECONDS)
-            while queue.running:  # noqa: ASYNC110 - a long command is rare
-                await asyncio.sleep(_STEP_SECONDS)
+            await self._wait_until_idle()
             self._scanned, containers = queue.applied, dict(self._containers())
+            containers |= await self._decode_attributes()
+            await self._wait_until_idle()
+            tables = self._tables()
             self._found = {
-                name: found for name, found in self._found.items() if found[0] in containers.get(name, ())
+                name: found
+                for name, found in self._found.items()
+                if name in tables or found[0] in containers.get(name, ())
             }
             copies = {
                 name: list(_keys_of(each)) for name, each in containers.items() if name not in self._found
@@ -101,20 +121,85 @@ class MisplacedKeys:
                     share = min(len(keys) / _KEYS_PER_STEP, 1)
                     del keys[-_KEYS_PER_STEP:]
                     await asyncio.sleep(share * _STEP_SECONDS * len(self._context.wal.groups()))
+            for name, rows in tables.items():
+                if not rows.is_complete and not rows.keys:
+                    # Like a snapshot, a scan needs descriptors and a WAL. A failed file is rebuilt, and scanned then.
+                    async with self._context.snapshot_slots:
+                        with suppress(LocalFailure):
+                            await self._scan_table(name, rows)
         self._is_scanning = False
+
+    async def _scan_table(self, name: str, rows: "MisplacedRows") -> None:
+        """Search a table up to its first misplaced key, without pauses, because the file's WAL grows meanwhile."""
+        await self._wait_until_idle()
+        if (
+            (stored := self._stored) is None
+            or self._tables().get(name) is not rows
+            or not self._queue.can_serve
+        ):
+            return
+        batches, changes, offload = stored.capture_keys(name), rows.changes, self._context.offload
+        results = (list(filter(rows.is_misplaced, keys)) for keys in batches)
+        while (found := await offload.run(partial(next, results, None))) == []:
+            pass
+        await offload.run(batches.close)
+        await self._wait_until_idle()
+        if rows.changes == changes:  # otherwise the command that made the change has caused another scan
+            rows.is_complete = found is None
+            for key in found or ():
+                rows(key, True)
+            self._check_tables()
+
+    async def _wait_until_idle(self) -> None:
+        while self._queue.running:  # noqa: ASYNC110 - a long command is rare
+            await asyncio.sleep(_STEP_SECONDS)
+
+    @property
+    def _is_migrated(self) -> bool:
+        """False while the attributes belong to an older class, which may key them differently."""
+        applier = self._queue.applier
+        return type(unwrapped_machine(applier.machine)).version == applier.class_versions.version
+
+    @property
+    def _stored(self) -> "StoredState | None":
+        return stored_state(self._queue.applier.machine) if self._is_atomic and self._is_migrated else None
 
     def _containers(self) -> Iterator[tuple[str, Any]]:
         machine = unwrapped_machine(self._queue.applier.machine)
-        # Until a migration, the attributes belong to an older class, which may key them differently.
-        if type(machine).version == self._queue.applier.class_versions.version:
+        if not self._is_atomic and self._is_migrated:
             for name in self._names:
-                if isinstance(container := getattr(machine, name, None), dict | set | frozenset | SortedSet):
+                if isinstance(container := getattr(machine, name, None), _CONTAINERS):
                     yield name, container
+
+    async def _decode_attributes(self) -> dict[str, Any]:
+        """Return copies of an atomic class's dicts and sets. Decoding may be slow, and may run the user's code."""
+        containers: dict[str, Any] = {}
+        if (stored := self._stored) is not None:
+            decode = partial(self._queue.applier.run_isolated, stored.store.decode_attribute)
+            for name in filter(stored.store.attributes.__contains__, self._names):
+                with suppress(*USER_ERRORS):  # the calls that use the attribute report the error
+                    containers[name] = await self._context.offload.run(
+                        partial(decode, name, stored.store.attributes[name])
+                    )
+        return {name: each for name, each in containers.items() if isinstance(each, _CONTAINERS)}
+
+    def _tables(self) -> dict[str, "MisplacedRows"]:
+        if (stored := self._stored) is None:
+            return {}
+        names = filter(stored.store.tables.__contains__, self._names)
+        return {name: stored.misplaced_rows(name, self._shard, self._shards) for name in names}
+
+    def _check_tables(self, entries: Sequence[Applied] = ()) -> None:
+        for name, rows in self._tables().items():
+            if not rows.keys and rows.is_complete:
+                self._found.pop(name, None)
+            elif name not in self._found or self._found[name][0] not in rows.keys.values():
+                self._check(name, rows.keys.values(), () if name in self._found else entries)
 
     def _check(self, name: str, keys: Iterable[Any], entries: Sequence[Applied] = ()) -> None:
         for key in keys:
             try:
-                shard = shard_of_key(key, self._shards)
+                shard = shard_of_entry(key, self._shards)
             except (TypeError, ValueError):  # no call can have such a key
                 continue
             if shard != self._shard:
@@ -142,5 +227,5 @@ class MisplacedKeys:
 
 def _keys_of(container: Any) -> Iterator[Any]:
     """Iterate over a container without running the user's code, and without sorting an ordered set."""
-    base: Any = next(kind for kind in (dict, set, frozenset, SortedSet) if isinstance(container, kind))
+    base: Any = next(kind for kind in _CONTAINERS if isinstance(container, kind))
     return iter(base.__iter__(container))

@@ -14,16 +14,20 @@ from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.split import Attempt, BuiltChildren, Split
 from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.applying.group_state import rebuild
+from raftlog.machine.applying.workspace import Workspace
 from raftlog.machine.division import NotDivisible
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.seal import Seal
 from raftlog.node.fork import ForkFailed
 from raftlog.node.group_manager import GroupManager
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.storage import DiskError
+from raftlog.storage.snapshots import SnapshotId
 from raftlog.util.text import describe_error
 
 _RETRY_SECONDS = 1.0
+_MAX_RETRY_SECONDS = 30.0
 
 
 class _AttemptEnded(Exception):
@@ -31,7 +35,7 @@ class _AttemptEnded(Exception):
 
 
 class ChildBuilder:
-    """Divides a sealed state, in forks if it is large.
+    """Divides a sealed state, in forks if it is large and in memory.
 
     Invariants: a child's snapshots change only while this node's newest list has the attempt, so never after the child
     has started here. A snapshot of the current attempt is never removed, because the driver may have counted it.
@@ -70,6 +74,7 @@ class ChildBuilder:
 
     async def run(self) -> None:
         """Return once `built` or `failure` is set, or the attempt has ended."""
+        backoff = _RETRY_SECONDS
         while self.built is None and not self.failure:
             try:
                 await self._build()
@@ -78,6 +83,10 @@ class ChildBuilder:
             except DiskError as error:
                 self.obstacle = f"cannot write a snapshot: {error}"
                 await asyncio.sleep(_RETRY_SECONDS)
+            except LocalFailure as error:
+                self.obstacle = str(error)
+                await asyncio.sleep(backoff)  # each try may fill the disk again
+                backoff = min(2 * backoff, _MAX_RETRY_SECONDS)
             except (NotDivisible, ForkFailed) as error:
                 self.failure = str(error).removeprefix(f"{NotDivisible.__name__}: ") or describe_error(error)
             except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
@@ -89,11 +98,15 @@ class ChildBuilder:
         copier = StateCopier(self._parent, self._has_sealed_state)
         if not await copier.wait_until_readable() or await self._build_in_forks(copier):
             return
-        if (pieces := await copier.serialize()) is None:
-            return
-        children = self._division.of_snapshot(applier, pieces)
-        while (child := await context.offload.run(partial(next, children, None))) is not None:
-            await self._store(child)
+        workspace = copier.open_workspace()
+        try:
+            if (pieces := await copier.serialize(workspace)) is None:
+                return
+            children = self._division.of_snapshot(applier, pieces, workspace)
+            while (child := await context.offload.run(partial(next, children, None))) is not None:
+                await (self._store(child) if workspace.folder is None else self._store_file(child, workspace))
+        finally:
+            copier.close_workspace(workspace)
 
     async def _build_in_forks(self, copier: StateCopier) -> bool:
         """Store each fork's children while the next fork runs. Return False if the state cannot be forked."""
@@ -123,27 +136,44 @@ class ChildBuilder:
         return seal is not None and seal.at == self._seal.at and not seal.is_released
 
     async def _store(self, child: ChildState) -> None:
-        applier, snapshots = self._parent.applier, self._context.wal.snapshots
+        applier = self._parent.applier
         if not self.is_current:
             raise _AttemptEnded
         # A child that has started cannot go back to its parent, so prove first that the snapshot can be restored.
         state = await self._context.offload.run(
             partial(applier.run_isolated, rebuild, child.pieces, child.group, applier.class_versions, None)
         )
+        if (id := await self._write(child, is_file=False)) is not None:
+            self._context.restored_states[id, applier.class_versions.make] = state
+
+    async def _store_file(self, child: ChildState, workspace: Workspace) -> None:
+        """Like `_store`, but drop the restored state: its file is in the parent's folder, which the child outlives."""
+        if not self.is_current:
+            raise _AttemptEnded
+        await self._context.offload.run(
+            lambda: workspace.discard(workspace.restore(child.group, child.pieces))
+        )
+        await self._write(child, is_file=True)
+        await self._context.offload.run(partial(workspace.discard, child.pieces))
+
+    async def _write(self, child: ChildState, *, is_file: bool) -> SnapshotId | None:
+        """Make a child's snapshot durable, and return its id. Return None if the snapshot exists already."""
+        snapshots, offload = self._context.wal.snapshots, self._context.offload
+        read = partial(next, iter(child.pieces), None)
         async with self._machines.storing_list:
             if not self.is_current:
                 raise _AttemptEnded
             if (newest := snapshots.newest(child.group)) is not None and newest.meta == self._meta:
-                return
+                return None
             for outdated in snapshots.all(child.group):
                 await snapshots.drop(outdated)
             writer = snapshots.begin(child.group, self._meta, id := snapshots.new_id())
             try:
-                for piece in child.pieces:
+                while (piece := await offload.run(read) if is_file else read()) is not None:
                     await writer.write(piece)
                 await writer.commit(child.digest)
-            except DiskError:
+            except (DiskError, LocalFailure):
                 with suppress(DiskError):
                     await snapshots.remove_attempt(id)
                 raise
-            self._context.restored_states[id, applier.class_versions.make] = state
+            return id

@@ -16,6 +16,7 @@ from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.builder import ChildBuilder
 from raftlog.node.splitting.handler_drain import HandlerDrain
+from raftlog.node.splitting.state_copier import needed_disk_space
 from raftlog.util.units import format_size
 
 _EARLY_CAMPAIGNS = 10
@@ -84,8 +85,8 @@ class SplitFollower:
     def _obstacle(self, replica: Replica) -> str:
         if reason := replica.health.why_not_counted:
             return f"the replica {reason}"
-        if (free := self._free_bytes()) is not None and free < 2 * replica.size:
-            return f"the new shards need {format_size(2 * replica.size)} of free disk space"
+        if (free := self._free_bytes()) is not None and free < (needed := needed_disk_space(replica)):
+            return f"the new shards need {format_size(needed)} of free disk space"
         for handler in replica.handler_statuses():
             if handler.is_missing or handler.is_held or handler.lag_seconds > _MAX_HANDLER_LAG:
                 return f"the handler {handler.name} is missing or behind: see `raftlog handlers list`"

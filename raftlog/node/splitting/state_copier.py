@@ -1,14 +1,31 @@
 """`StateCopier`: makes disposable copies of a parent's state, for a split and for its dry run."""
 
 import asyncio
-from collections.abc import Callable
+import shutil
+from collections.abc import Callable, Collection
+from contextlib import suppress
 from functools import partial
 
+from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.division import table_names
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replica import Replica
 from raftlog.node.snapshots.schedule import SMALL_STATE
+from raftlog.util.units import format_size
 
 _POLL_SECONDS = 0.005
 _MAX_POLLS = 400
+
+
+def copies_on_disk(replica: Replica) -> bool:
+    """Return whether copies of a state need files, now or after a migration. A fork must not touch those files."""
+    return any(map(table_names, (type(replica.applier.machine), replica.applier.class_versions.newest)))
+
+
+def needed_disk_space(replica: Replica) -> int:
+    """Return the free bytes that dividing a state needs."""
+    return (5 if copies_on_disk(replica) else 2) * replica.size
 
 
 class StateCopier:
@@ -18,6 +35,23 @@ class StateCopier:
         """`is_wanted` returns whether the replica has the state that the caller needs. It may raise to end a wait."""
         self._replica = replica
         self._is_wanted = is_wanted
+
+    def open_workspace(self, make: Callable[[], StateMachine] | None = None) -> Workspace:
+        """Return a place for copies, which the caller must pass to `close_workspace`. Raises LocalFailure."""
+        replica = self._replica
+        if (scratch := replica.context.scratch if copies_on_disk(replica) else None) is not None:
+            with suppress(OSError):  # the workspace reports a missing folder
+                if shutil.disk_usage(scratch).free < (needed := needed_disk_space(replica)):
+                    raise LocalFailure(f"copies of the state need {format_size(needed)} of free disk space")
+        return Workspace(make or replica.applier.class_versions.make, scratch, replica.applier.skipped)
+
+    def close_workspace(self, workspace: Workspace) -> None:
+        """End the work in a workspace, and remove its files in the background."""
+        if workspace.folder is None:
+            workspace.close()
+        else:
+            workspace.cancel()
+            self._replica.context.start_background(self._replica.context.offload.run(workspace.close))
 
     async def start_fork(self, work: Callable[[], bytes]) -> asyncio.Future[bytes] | None:
         """Start `work`, which may destroy the state. Return None if the caller should `serialize` instead.
@@ -29,18 +63,22 @@ class StateCopier:
             (forker := context.copies) is not None
             and forker.is_available
             and self._replica.size > SMALL_STATE
+            and not copies_on_disk(self._replica)
             and await self.wait_until_readable(for_fork=True)
+            and not copies_on_disk(self._replica)  # the state may have been replaced during the wait
         ):
             # The fork must be reaped even if its result is no longer wanted.
             return asyncio.shield(forker.begin(work, urgent=True))
         return None
 
-    async def serialize(self) -> list[bytes] | None:
+    async def serialize(self, workspace: Workspace) -> Collection[bytes] | None:
         """Return a snapshot's pieces, or None if the state stays unreadable. Raises whatever the class raises."""
         if not await self.wait_until_readable():
             return None
         applier = self._replica.applier
-        return await self._replica.context.offload.run(partial(list[bytes], applier.write(applier.capture())))
+        return await self._replica.context.offload.run(
+            partial(workspace.save, applier.write(applier.capture()))
+        )
 
     async def wait_until_readable(self, *, for_fork: bool = False) -> bool:
         """Return whether the state became readable in time. A fork also waits for the commands of other groups."""

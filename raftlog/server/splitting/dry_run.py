@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 
 import msgspec
@@ -11,6 +11,8 @@ from raftlog.admin.values import DividedParent
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.split import Split
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.fork import ForkFailed
@@ -28,7 +30,9 @@ _ENTRIES_PER_READ = 16
 
 
 async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes] = ()) -> DividedParent:
-    """Divide a copy of a parent's state, in a fork if the state is large. `samples` are calls that are in use.
+    """Divide a copy of a parent's state, in a fork if the state is large and in memory.
+
+    `samples` are calls that are in use.
 
     Raises:
         CallRefused: this replica cannot make the copy now. Another replica may be able to.
@@ -39,7 +43,7 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
     context, applier = parent.context, parent.applier
     name, recent = context.wal.listed.name_of(parent.group) or split.name, await _recent_commands(parent)
 
-    def divide(copy: Applier) -> DividedParent:
+    def divide(copy: Applier, workspace: Workspace | None = None) -> DividedParent:
         children = split.children_of(parent.group)
         report = dry_run_division(
             copy,
@@ -47,6 +51,7 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
             split.shards,
             recent,
             samples=samples,
+            workspace=workspace,
             clock=lambda: context.clock.monotonic() / 1e6,
         )
         return DividedParent(
@@ -61,6 +66,11 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
             sampled=report.sampled,
         )
 
+    def restore(pieces: Collection[bytes], workspace: Workspace) -> Applier:
+        copy = workspace.restore(parent.group, pieces)
+        workspace.discard(pieces)
+        return copy
+
     copier = StateCopier(parent, lambda: applier.seal is None)
     try:
         if (fork := await copier.start_fork(lambda: msgspec.msgpack.encode(divide(applier)))) is not None:
@@ -68,10 +78,17 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
     except ForkFailed as error:
         raise CallRefused(Code.FAILED_PRECONDITION, f"{error}: check the node's free memory") from None
     try:
-        if (pieces := await copier.serialize()) is not None:
-            copy = Applier(applier.class_versions.make, group=parent.group)
-            await context.offload.run(partial(copy.restore, pieces))
-            return await context.offload.run(partial(divide, copy))
+        workspace = copier.open_workspace()
+        try:
+            if (pieces := await copier.serialize(workspace)) is not None:
+                copy = await context.offload.run(partial(restore, pieces, workspace))
+                return await context.offload.run(partial(divide, copy, workspace))
+        finally:
+            copier.close_workspace(workspace)
+    except LocalFailure as error:
+        raise CallRefused(
+            Code.UNAVAILABLE, f"{name} cannot be copied: {error}: check the node's disk"
+        ) from None
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
         return DividedParent(name=name, problem=describe_error(error))
     raise CallRefused(Code.UNAVAILABLE, f"the state of {name} cannot be read now: see `raftlog status`")

@@ -6,7 +6,7 @@ log, and runs the user's code on copies of the state, on its own thread. Whateve
 
 import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -17,10 +17,10 @@ from raftlog.admin.values import TrialRecord
 from raftlog.checks.shadow_shards import ShadowShards
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.children import ChildState, Division
-from raftlog.machine.division import unwrapped_class
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.division import stored_state, unwrapped_class
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, own_calls, routing_risk
 from raftlog.node.replica import Replica
@@ -42,7 +42,10 @@ _MEMORY_SHARE: Final = 0.8
 """The share of the node's memory beyond which a trial keeps no copies. It would crash the node again at each start."""
 _OBJECT_FACTOR: Final = 30
 """A generous ratio between a state's memory and its encoded size."""
+_TABLE_BYTES: Final = 512 << 10
+"""What the buffers and caches of tables count as encoded state."""
 _UNCHECKED: Final = "unchecked"
+_decode_divided = msgspec.msgpack.Decoder(tuple[list[bytes], list[ChildState]]).decode
 
 
 class ReplicaTrial:
@@ -56,7 +59,8 @@ class ReplicaTrial:
         memory_use: Callable[[], MemoryUse | None],
     ) -> None:
         self._memory_use = memory_use
-        self._copies: list[Applier] = []
+        self._copier = StateCopier(replica, lambda: replica.applier.seal is None)
+        self._workspace: Workspace | None = None
         self.replica = replica
         self._record = record
         self._children = children
@@ -139,12 +143,15 @@ class ReplicaTrial:
                 await self._run(self._check_some)
         except CompactedLog:
             self._shadow = None
-        except Exception as error:  # noqa: BLE001 - a trial must not stop its node
+        except (Exception, LocalFailure) as error:  # noqa: BLE001 - a trial must not stop its node
             self._shadow, self._copy_at = None, max(self._copy_at, self._clock.monotonic() + _RETRY_AFTER)
             self._has_failed = True
-            self._add(
-                Risk("the state", _UNCHECKED, f"could not be divided or followed: {describe_error(error)}")
-            )
+            if self.replica.call_samples.watcher is self:  # otherwise `close` has cancelled the work
+                self._add(
+                    Risk(
+                        "the state", _UNCHECKED, f"could not be divided or followed: {describe_error(error)}"
+                    )
+                )
         while self._risks:
             risk, client, is_replicated = self._risks.popleft()
             self._add(risk, client, is_replicated=is_replicated)
@@ -157,16 +164,18 @@ class ReplicaTrial:
             self._drop_copies()
 
     def _drop_copies(self) -> None:
-        # An applier has reference cycles, which a node's frozen heap never collects.
         self._shadow = None
         self._entries.clear()
-        while self._copies:
-            with suppress(*USER_ERRORS):
-                self._copies.pop().reset()
+        workspace, self._workspace = self._workspace, None
+        if workspace is not None:
+            self._copier.close_workspace(workspace)
 
     def _require_memory(self, copies: int) -> None:
         if (use := self._memory_use()) is not None:
-            needed = use.used + copies * min(use.used, _OBJECT_FACTOR * self.replica.size)
+            size, stored = self.replica.size, stored_state(self.replica.applier.machine)
+            if stored is not None and stored.store.tables:
+                size = min(size, _TABLE_BYTES + sum(map(len, tuple(stored.store.attributes.values()))))
+            needed = use.used + copies * min(use.used, _OBJECT_FACTOR * size)
             if needed > _MEMORY_SHARE * use.limit:
                 raise MemoryError(f"the node may need {format_size(needed)} of its {format_size(use.limit)}")
 
@@ -187,13 +196,17 @@ class ReplicaTrial:
         replica, began = self.replica, self._clock.monotonic()
         if replica.serving and not replica.is_standby:
             self._require_memory(3)  # the third is needed while the state is divided
-            copier = StateCopier(replica, lambda: replica.applier.seal is None)
+            copier = self._copier
+            workspace = self._workspace = copier.open_workspace(self._class)
             try:
                 # Serializing a large state in this process would stall all groups, and cause elections.
                 if (fork := await copier.start_fork(self._divide_in_fork)) is not None:
-                    await self._run(partial(self._restore_all, await fork))
-                elif (pieces := await copier.serialize()) is not None:
-                    await self._run(lambda: self._restore_all(self._divide(pieces)))
+                    divided = await fork
+                    await self._run(lambda: self._restore_all(workspace, *_decode_divided(divided)))
+                elif (pieces := await copier.serialize(workspace)) is not None:
+                    await self._run(
+                        lambda: self._restore_all(workspace, pieces, self._divide(workspace, pieces))
+                    )
             finally:  # a trial that keeps losing its copies must not spend all its time on new copies
                 self._copy_at = began + 10 * (self._clock.monotonic() - began)
         if self._shadow is not None and self._checked_to is not None:
@@ -202,31 +215,27 @@ class ReplicaTrial:
                 self._add(risk, count=missed, is_replicated=True)
 
     def _divide_in_fork(self) -> bytes:
-        applier = self.replica.applier
-        return self._divide(list(applier.write(applier.capture())))
+        workspace = Workspace(self._class)
+        pieces = workspace.save_state(self.replica.applier)
+        return msgspec.msgpack.encode((pieces, self._divide(workspace, pieces)))
 
-    def _divide(self, pieces: Sequence[bytes]) -> bytes:
-        """Return a serialized state together with its children."""
+    def _divide(self, workspace: Workspace, pieces: Collection[bytes]) -> list[ChildState]:
         division, children = Division(self._children, self._record.shards), list[ChildState]()
         for part in division.parts:
-            copy = self._restore(self.replica.group, pieces)
+            copy = division.copy_for(part, self.replica.group, pieces, workspace)
             copy.rewind_as_child(copy.group)  # drops the unhandled events, for which a real split waits
-            children += division.of_copy(copy, part)
-            copy.reset()
-        return msgspec.msgpack.encode((pieces, children))
+            children += division.of_copy(copy, part, workspace)
+        return children
 
-    def _restore_all(self, divided: bytes) -> None:
-        pieces, states = msgspec.msgpack.decode(divided, type=tuple[list[bytes], list[ChildState]])
-        by_group = {child.group: self._restore(child.group, child.pieces) for child in states}
+    def _restore_all(
+        self, workspace: Workspace, pieces: Collection[bytes], states: Sequence[ChildState]
+    ) -> None:
+        by_group = {child.group: workspace.restore(child.group, child.pieces) for child in states}
         children = {shard: by_group[group] for shard, group in self._children.items()}
-        whole = self._restore(self.replica.group, pieces)
-        self._shadow = ShadowShards(whole, children, self._record.shards, self._on_risk)
-
-    def _restore(self, group: GroupId, pieces: Sequence[bytes]) -> Applier:
-        copy = Applier(self._class, group=group, skipped=self.replica.applier.skipped, checks_code=False)
-        self._copies.append(copy)
-        copy.restore(pieces)
-        return copy
+        whole = workspace.restore(self.replica.group, pieces)
+        for saved in (pieces, *(child.pieces for child in states)):
+            workspace.discard(saved)
+        self._shadow = ShadowShards(whole, children, self._record.shards, partial(self._on_risk, workspace))
 
     async def _read_entries(self) -> None:
         if self._shadow is not None and not self._entries:
@@ -259,7 +268,9 @@ class ReplicaTrial:
                         (Risk("reads", _UNCHECKED, "came while there was no copy of the state"), "", False)
                     )
 
-    def _on_risk(self, risk: Risk, body: bytes) -> None:
+    def _on_risk(self, workspace: Workspace, risk: Risk, body: bytes) -> None:
+        if risk.kind == "result":
+            workspace.check()
         self._risks.append((risk, self._senders.get(hash(body), ""), not call_in(self._class, body).is_query))
 
     def _add(self, risk: Risk, client: str = "", *, count: int = 1, is_replicated: bool = False) -> None:

@@ -193,7 +193,7 @@ async def test_one_node_at_a_time_is_leading_through_two_splits(world):
 async def test_a_trial_frees_its_copies_when_memory_is_short_and_still_checks_keys(world):
     members, running = await operator_of(world), leader_of(world).server.split_trials._running
     await begin_trial(members, "bank", 2)
-    copies = [weakref.ref(copy.machine) for copy in running[0]._copies]
+    copies = [weakref.ref(copy.machine) for copy in running[0]._workspace._copies]
     running[0]._memory_use = lambda: MemoryUse(used=90, limit=100)
     async with client_of(world, "c") as client:
         await asyncio.sleep(25)

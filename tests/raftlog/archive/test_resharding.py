@@ -3,13 +3,14 @@
 import asyncio
 from pathlib import Path
 from typing import Annotated
+from unittest.mock import Mock
 
 import pytest
 
-from raftlog import ByKey, Machine, command
+from raftlog import ByKey, Machine, Table, command
 from raftlog.admin.backup.format import BackupRefused, Header
-from raftlog.admin.backup.reader import BackupContents, check_backup
-from raftlog.admin.backup.writer import BackupWriter, write_state
+from raftlog.admin.backup.reader import BackupContents, BackupReader, check_backup
+from raftlog.admin.backup.writer import BackupWriter, CannotWrite, write_state
 from raftlog.archive.resharding import multiply_shards
 from raftlog.core.deployment import Code, Switch, encode_record
 from raftlog.core.entry import EntryKind, create_entry
@@ -17,6 +18,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, EntryId, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.saving import database_file
 from raftlog.storage.snapshots import SnapshotId
 
 OLD_CODE = Code("balances:Balances", "0123456789abcdef", logic=1)
@@ -45,9 +47,14 @@ class Distinct(Machine):
         self.cents.setdefault(user, set()).add(cents)
 
 
-async def divide(folder: Path, machine: type[Machine]) -> BackupContents:
+class OnDisk(Balances):
+    name = "Balances"
+    cents: Annotated[Table[str, list[int]], ByKey]
+
+
+async def divide(folder: Path, machine: type[Machine], old: type[Machine] = Balances) -> BackupContents:
     """Write a backup of `OLD_CODE`, and divide it with a class."""
-    applier, switch = Applier(Balances, code=OLD_CODE), encode_record(Switch(None, (), OLD_CODE))
+    applier, switch = Applier(old, code=OLD_CODE), encode_record(Switch(None, (), OLD_CODE))
     applier.apply(
         create_entry(group=META_GROUP, at=EntryId(1, 1), kind=EntryKind.NO_OP, log_time=1, payload=switch)
     )
@@ -74,6 +81,25 @@ async def divide(folder: Path, machine: type[Machine]) -> BackupContents:
 
 def test_other_code_divides_a_state_that_it_keeps(tmp_path) -> None:
     assert len(asyncio.run(divide(tmp_path, Balances)).listed.groups_of("balances")) == 2
+
+
+@pytest.mark.parametrize("old, new", [(Balances, OnDisk), (OnDisk, OnDisk), (OnDisk, Balances)])
+def test_a_table_is_divided(tmp_path, old, new) -> None:
+    asyncio.run(divide(tmp_path, new, old))
+    states = []
+    with (tmp_path / "new").open("rb") as source:
+        for manifest, parts in BackupReader(source, "new").groups():
+            (applier := Applier(new, group=manifest.group)).restore(parts)
+            states.append(dict(applier.machine.cents))
+    assert sorted(states[1:], key=len) == [{}, {"ada": [5, 5]}]
+    assert {path.name for path in tmp_path.iterdir()} == {"old", "parts", "new"}
+
+
+def test_a_full_disk_is_no_verdict_on_the_class(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(database_file, "fill_file", Mock(side_effect=OSError("No space")))
+    with pytest.raises(CannotWrite, match="No space"):
+        asyncio.run(divide(tmp_path, OnDisk, OnDisk))
+    assert {path.name for path in tmp_path.iterdir()} == {"old", "parts"}
 
 
 def test_other_code_must_not_change_a_value(tmp_path) -> None:
