@@ -28,7 +28,7 @@ def memory_conditions(context: ServerContext) -> Iterator[Condition]:
         yield Condition(
             Problem.MEMORY_LOW,
             f"it uses {format_size(use.used)} of {format_size(use.limit)} of memory, and all replicas grow alike: "
-            "delete data, or give the nodes more memory",
+            "delete data, or give the nodes more memory. In your own class, a Table keeps a large dict on disk",
         )
 
 

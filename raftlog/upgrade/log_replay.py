@@ -7,9 +7,10 @@ provides the codes that the caller has not imported, in one helper process each.
 import sys
 import tempfile
 import threading
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple, Self, TypeAlias
+from typing import IO, NamedTuple, Self, TypeAlias
 
 import msgspec
 
@@ -22,6 +23,7 @@ from raftlog.machine.applying.old_state import OldCodeUnusable, Setup
 from raftlog.machine.applying.sources import BUNDLED, code_of
 from raftlog.machine.applying.takeover import Takeover
 from raftlog.machine.event import Position
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.state_machine import StateMachine
@@ -37,6 +39,7 @@ FindSources: TypeAlias = Callable[[GroupId, Code, Path], tuple[Path, str] | None
 
 UNCHECKED: Index = sys.maxsize
 """The value of `LogReplay.checks_digests_after` that ignores all digests."""
+_BEFORE_OPEN = "before-open-entry"
 
 
 class ForeignState(NamedTuple):
@@ -134,7 +137,7 @@ class LogReplay:
         """The restored snapshot, until an entry has begun."""
         self._open_step: Step | None = None
         """The step that has begun the open entry."""
-        self._before_open: Sequence[bytes | SharedFile] = ()
+        self._before_open: Iterable[bytes | SharedFile] = ()
         """A helper's state before the open entry, because a half applied entry cannot be in a snapshot."""
         self._copied_at: Position | None = None
         self._stands_in_for: Code | None = None
@@ -190,6 +193,7 @@ class LogReplay:
         if self._state is not self._own_state:
             self._state.close()
         self._own_state.close()
+        (self._folder / _BEFORE_OPEN).unlink(missing_ok=True)
 
     # -- going forward
 
@@ -231,7 +235,7 @@ class LogReplay:
             self.own.checks_code = True
         while True:
             if step.until is not None and isinstance(self._state, HelperState):
-                self._before_open = list(self._state.write())
+                self._before_open = _SavedStream(self._folder / _BEFORE_OPEN, self._state.write())
             outcome = self._state.step(step, self.undo, commands)
             if outcome.next_code is not None:
                 self._switch_to(outcome.next_code)
@@ -433,6 +437,27 @@ class LogReplay:
     def _standing_in(self) -> str:
         reason = f" ({self.why_standing_in})" if self.why_standing_in else ""
         return f"{self.own.code} has replayed commands of the code {self._stands_in_for}{reason}"
+
+
+class _SavedStream:
+    """A snapshot's stream in a file, because a state may be larger than memory. Raises LocalFailure."""
+
+    def __init__(self, path: Path, pieces: Iterable[bytes | SharedFile]) -> None:
+        self._path = path
+        with self._open("wb") as file:
+            self._parts = [file.write(piece) if isinstance(piece, bytes) else piece for piece in pieces]
+
+    def __iter__(self) -> Iterator[bytes | SharedFile]:
+        with self._open("rb") as file:
+            yield from (file.read(part) if isinstance(part, int) else part for part in self._parts)
+
+    @contextmanager
+    def _open(self, mode: str) -> Iterator[IO[bytes]]:
+        try:
+            with self._path.open(mode) as file:
+                yield file
+        except OSError as error:
+            raise LocalFailure(f"a scratch file with a copy of the state failed: {error}") from error
 
 
 def _confirms(logged: Marked | None, own: Marked | None) -> bool:

@@ -28,6 +28,7 @@ from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import NewerCommandVersion
 from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.division import NotDivisible
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.seal import SEAL, SealAction, decode_seal_change
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
@@ -42,7 +43,14 @@ from raftlog.util.failpoints import INERT, Failpoints
 
 STATE_SUFFIX = ".state"
 _FIRST = EntryId(1, 1)
-_REPLAY_ERRORS = UnusableFile, SnapshotRefused, ApplyStopped, NewerCommandVersion, OldCodeUnusable
+_REPLAY_ERRORS = (
+    UnusableFile,
+    SnapshotRefused,
+    ApplyStopped,
+    NewerCommandVersion,
+    OldCodeUnusable,
+    LocalFailure,
+)
 
 
 class CannotSalvage(Exception):

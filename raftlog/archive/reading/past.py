@@ -155,7 +155,10 @@ class Past(Generic[M]):
 
     @property
     def state(self) -> M:
-        """The state machine instance. Changing it affects neither the archive nor a cluster."""
+        """The state machine instance. Changing it affects neither the archive nor a cluster.
+
+        Its tables can be read only within the `with` block.
+        """
         return cast(M, self.applier.machine)
 
     @property
@@ -277,7 +280,11 @@ class Past(Generic[M]):
             ) from error
         except OldCodeUnusable as error:
             raise ReplayFailed(f"{name}: the archived code has failed: {error}") from error
+        except LocalFailure as error:
+            raise self._space_error(error) from error
         except (ApplyStopped, SnapshotRefused) as error:
+            if isinstance(error.__cause__, LocalFailure):
+                raise self._space_error(error.__cause__) from error
             if isinstance(error.__cause__, ArchiveError):
                 raise error.__cause__ from None
             raise ReplayFailed(f"{name}: {error}{self._changed_code_hint}") from error
@@ -412,10 +419,13 @@ class Past(Generic[M]):
         try:
             with self._translating_errors():
                 self._replay.restore(partial(self._stream, manifest, folder))
-        except (OSError, LocalFailure) as error:
-            raise ReplayFailed(
-                f"the state of {history.name} needs space in {folder.parent.parent}: {error}"
-            ) from error
+        except OSError as error:
+            raise self._space_error(error) from error
+
+    def _space_error(self, error: BaseException) -> ReplayFailed:
+        return ReplayFailed(
+            f"the state of {self.history.name} needs space in {Path(self._folder).parent}: {error}"
+        )
 
     def _begin_under_first_code(self) -> None:
         """Run the entries from before an upgraded log's first switch under that switch's code, as the nodes do."""

@@ -24,6 +24,7 @@ from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.division import NotDivisible
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_listed_machine
 from raftlog.storage.snapshots import SnapshotId
@@ -44,7 +45,7 @@ def write_cut(
     separately.
 
     Raises:
-        ReplayFailed: the class of a state machine that starts empty cannot be loaded.
+        ReplayFailed: the class of a state machine that starts empty cannot be loaded, or a scratch file has failed.
         CannotWrite, DiskError: the file cannot be written.
     """
     for past in cut.pasts.values():
@@ -106,6 +107,13 @@ def _initial_state(listed: ListedGroup, classes: Sequence[type[StateMachine]]) -
 
 
 async def _write(writer: BackupWriter, state: _State, listed: GroupList, time: Micros) -> None:
+    try:
+        await _write_group(writer, state, listed, time)
+    except LocalFailure as error:
+        raise ReplayFailed(f"{error}: check the disk and its free space, and try again") from error
+
+
+async def _write_group(writer: BackupWriter, state: _State, listed: GroupList, time: Micros) -> None:
     if isinstance(applier := state.state, Applier):
         if applier.applied == NOTHING:  # nodes that join later need a snapshot, with the new members
             applier.apply(
