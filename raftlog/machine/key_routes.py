@@ -1,12 +1,12 @@
 """Finds where one version of a class sends calls, and which keys its state holds. Upgrades and splits use both."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Reversible
 from contextlib import suppress
 from enum import Enum
 from itertools import islice
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, TypeVar
 from uuid import UUID
 
 import msgspec
@@ -19,6 +19,8 @@ from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+
+T = TypeVar("T")
 
 ANY_SHARDS = 1 << 64
 """A number of shards at which the shard of a key is its whole hash, so that no two keys share a shard by luck."""
@@ -142,11 +144,18 @@ def _dict_keys(value: object, place: str, depth: int) -> Iterator[tuple[str, Any
     if not depth or not isinstance(value, Mapping):
         return
     first = islice(value, _MAX_STATE_KEYS)
-    last = islice(value, max(_MAX_STATE_KEYS, len(value) - _MAX_STATE_KEYS), None)
+    last = last_of(value.keys(), min(_MAX_STATE_KEYS, max(0, len(value) - _MAX_STATE_KEYS)))
     for key in (*first, *last):
         for at, part in enumerate(key if isinstance(key, tuple) else (key,)):
             yield f"{place}/{at}", part
         yield from islice(_dict_keys(value[key], f"{place}[]", depth - 1), _MAX_STATE_KEYS)
+
+
+def last_of(items: Collection[T], count: int) -> list[T]:
+    """Return the last items of a collection, without reading all rows if it belongs to a table."""
+    if isinstance(items, Reversible):
+        return list(islice(reversed(items), count))[::-1]
+    return list(islice(items, len(items) - count, None))
 
 
 def _as_sent(key: Any) -> Any:

@@ -95,6 +95,7 @@ class Comparison:
         self._sides = old, new
         self.old, self.new = old.schema(), new.schema()
         self._differ = Differ(self.old, self.new)
+        self._tables = self.old.tables + self.new.tables
         self._from_snapshot = from_snapshot
         self._commands = [
             command for command in commands if command.membership or not self._is_approved(command)
@@ -151,7 +152,7 @@ class Comparison:
         """Replay the old (0) or the new (1) version up to the last checkpoint."""
         commands = self._commands[: checkpoints[-1]]
         return self._sides[side].replay(
-            ReplayRequest(commands, list(checkpoints), self._queries, self._from_snapshot)
+            ReplayRequest(commands, list(checkpoints), self._queries, self._from_snapshot, self._tables)
         )
 
     def _compare(self, was: Recording, now: Recording) -> BehaviorChange | None:
@@ -209,7 +210,9 @@ class Comparison:
 
     def _replay_from_first(self) -> list[Recording]:
         """Replay both versions from their initial states, and record the states before and after all commands."""
-        request = ReplayRequest(self._commands, [0, len(self._commands)], from_snapshot=False)
+        request = ReplayRequest(
+            self._commands, [0, len(self._commands)], from_snapshot=False, tables=self._tables
+        )
         return [side.replay(request) for side in self._sides]
 
 

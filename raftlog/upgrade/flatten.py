@@ -7,6 +7,7 @@ have changed their meaning, as after an enum was reordered.
 import dataclasses
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from itertools import islice
 from typing import Any, Final, TypeAlias, TypeVar
@@ -14,6 +15,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 import msgspec
 
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.key_routes import last_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, method_name_in
 from raftlog.machine.values.object_fields import field_names
@@ -72,7 +74,7 @@ def _sample(items: Collection[T]) -> Iterator[tuple[int, T]]:
         yield from numbered
     else:
         yield from islice(numbered, MAX_ITEMS)
-        yield from islice(numbered, len(items) - 2 * MAX_ITEMS, None)
+        yield from enumerate(last_of(items, MAX_ITEMS), len(items) - MAX_ITEMS)
 
 
 def _leaves_of_dict(
@@ -146,17 +148,28 @@ COLUMN = " (column)"
 
 
 def state_leaves(
-    machine: StateMachine, typed_dicts: Collection[frozenset[str]] = ()
+    machine: StateMachine, typed_dicts: Collection[frozenset[str]] = (), tables: Collection[str] = ()
 ) -> Iterator[tuple[str, str]]:
     """Yield the leaves of a state: its attributes, or its SQL tables.
 
-    A class that serializes its state itself yields nothing, and is compared through its queries only.
+    A class that serializes its state itself yields nothing, and is compared through its queries only. The dicts named
+    in `tables` are sorted, because they are compared with a `Table`.
     """
     if isinstance(machine, SqlMachine):
         yield from _tables(machine)
     elif isinstance(machine, Machine):
         for name in machine._attributes.names:
-            yield from leaves(getattr(machine, name, None), name, typed_dicts)
+            value = getattr(machine, name, None)
+            if name in tables and isinstance(value, dict):
+                with suppress(TypeError):  # no table can hold these keys
+                    value = {key: value[key] for key in sorted(value, key=_table_order)}
+            yield from leaves(value, name, typed_dicts)
+
+
+def _table_order(key: Any) -> Any:
+    if isinstance(key, Enum):
+        return key.value
+    return tuple(map(_table_order, key)) if isinstance(key, tuple) else key
 
 
 def _tables(machine: SqlMachine) -> Iterator[tuple[str, str]]:

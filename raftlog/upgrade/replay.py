@@ -17,6 +17,7 @@ from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Emitted, Event
@@ -70,6 +71,8 @@ class ReplayRequest(msgspec.Struct, frozen=True, tag=True):
     """The encoded queries to run at every checkpoint."""
     from_snapshot: bool = True
     """Whether to start from the snapshot, if there is one, instead of the initial state."""
+    tables: tuple[str, ...] = ()
+    """The attributes that are a `Table` in either version."""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -153,7 +156,7 @@ class Replayer:
         at = next(due)
         for count in range(end + 1):
             while at == count:
-                recording.states.append(self._state(applier, request.queries))
+                recording.states.append(self._state(applier, request))
                 at = next(due)
             if count == end:
                 break
@@ -163,6 +166,7 @@ class Replayer:
                 recording.stopped = str(stop)
                 break
         recording.has_failed_migration = applier.failed_migration is not None
+        discard_machine(applier.machine)
         return recording
 
     def routes(self, bodies: list[bytes]) -> list[Route]:
@@ -172,14 +176,17 @@ class Replayer:
 
     def stored_keys(self, shard: int, shards: int) -> list[Any]:
         """Return a sample of the shard keys in the snapshot, which belongs to `shard`. Raises SnapshotRefused."""
-        return keys_in_state(self._begin(from_snapshot=True).machine, shard, shards)
+        keys = keys_in_state(machine := self._begin(from_snapshot=True).machine, shard, shards)
+        discard_machine(machine)
+        return keys
 
-    def snapshot_after(self, commands: Sequence[RecordedCommand]) -> list[bytes]:
-        """Apply these commands, and return a snapshot of the resulting state."""
+    def snapshot_after(self, commands: Sequence[RecordedCommand]) -> Iterator[bytes]:
+        """Apply these commands, and yield a snapshot of the resulting state."""
         applier = self._begin(from_snapshot=True)
         for command in commands:
             self._apply(applier, command)
-        return list(applier.write(applier.capture()))
+        yield from applier.write(applier.capture())
+        discard_machine(applier.machine)
 
     def _begin(self, *, from_snapshot: bool) -> Applier:
         applier = Applier(
@@ -223,10 +230,10 @@ class Replayer:
             fault = applier.machine.check(recorded.body) or ""
         return Answer(result.kind, answer_leaves, fault)
 
-    def _state(self, applier: Applier, queries: Sequence[bytes]) -> Leaves:
-        state = dict(islice(state_leaves(applier.machine, self._typed_dicts), _MAX_LEAVES))
+    def _state(self, applier: Applier, request: ReplayRequest) -> Leaves:
+        state = dict(islice(state_leaves(applier.machine, self._typed_dicts, request.tables), _MAX_LEAVES))
         state.update(pending_timers(applier))
-        for body in queries:
+        for body in request.queries:
             state.update(islice(self._query(applier, body), _MAX_LEAVES))
         return state
 

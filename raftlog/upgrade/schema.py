@@ -100,6 +100,8 @@ class Schema(msgspec.Struct, frozen=True):
     attributes: dict[str, TypeSchema]
     """The types of the attributes that snapshots save by name."""
     events: dict[str, TypeSchema] = {}
+    tables: tuple[str, ...] = ()
+    """The attributes that are a `Table`. `attributes` describes them as dicts."""
 
     @property
     def typed_dicts(self) -> frozenset[frozenset[str]]:
@@ -124,7 +126,7 @@ def schema_of(machine: type[StateMachine]) -> Schema:
     }
     attributes = {name: _type_of(hint) for name, hint in machine._attributes.saved_types.items()}
     events = {kind.__name__: _type_of(kind) for kind in machine.emits}
-    return Schema(machine.name, machine.version, calls, attributes, events)
+    return Schema(machine.name, machine.version, calls, attributes, events, machine._attributes.table_names)
 
 
 def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema:

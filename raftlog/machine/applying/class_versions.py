@@ -11,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog.core.versions import LEVEL, MIGRATES_ATOMICALLY
+from raftlog.machine.applying.atomic_access import find_store, remove_tables
 from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
 from raftlog.machine.protocols import (
@@ -97,20 +98,20 @@ class ClassVersions:
                 _reach_feature_level(migrated, level)
                 try:
                     migrated._succeed(old)
-                    if _has_tables(migrated):
+                    if find_store(migrated) is not None:
                         migrated.capture()  # rejects an attribute that is not set, or not annotated
                 except BaseException:
                     # The exception's frames would keep the files. SQL classes share one file, which must stay.
                     for unused in (old, migrated):
-                        if unused is not machine and _has_tables(unused):
-                            discard_machine(unused)
+                        if unused is not machine:
+                            remove_tables(unused)
                     raise
             _reach_version(migrated, version)
             # A state that no snapshot can hold would stop compaction, and no later code could take it over.
             if successors and level >= MIGRATES_ATOMICALLY and not isinstance(migrated, KeepsFiles):
                 _copy_state(migrated, self._create(successors[-1]), version)
 
-        if not successors or (level < MIGRATES_ATOMICALLY and not getattr(machine, "_is_atomic", False)):
+        if not successors or (level < MIGRATES_ATOMICALLY and find_store(machine) is None):
             migrate_from(machine)
         elif isinstance(machine, MigratesInTransaction):
             machine.migrate_in_transaction(partial(migrate_from, machine))
@@ -147,10 +148,6 @@ def discard_machine(machine: StateMachine) -> None:
     if isinstance(machine, KeepsFiles):
         with suppress(*USER_ERRORS):  # the next start empties the folder
             machine.remove_scratch_files()
-
-
-def _has_tables(machine: StateMachine) -> bool:
-    return machine._state is not None and bool(machine._state.table_names)
 
 
 def _copy_state(source: StateMachine, target: StateMachine, version: int) -> StateMachine:

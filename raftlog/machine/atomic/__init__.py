@@ -3,6 +3,7 @@
 - `table`: `Table`, the mapping that users see.
 - `wiring`: turns a class's attributes into descriptors, and its methods into transactions.
 - `state`: the snapshots and migrations of such a class.
+- `conversion`: converts stored rows to other types, and between tables and dicts.
 - `store`: the encoded state of one instance, and the beginning and end of its calls.
 - `transaction`: the objects that one call has fetched or assigned.
 - `shards`: divides tables for a split, and finds rows in the wrong shard.

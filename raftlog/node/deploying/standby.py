@@ -42,6 +42,8 @@ _MAX_ATTEMPTS: Final = 3
 """How often a helper is started before the node waits for a peer's state instead."""
 _MAX_CATCH_UP_ROUNDS: Final = 10
 """The batches after which a helper that cannot keep up with the load counts as caught up. A crossing waits for it."""
+_STALL_TIME: Final[Micros] = 300_000_000
+"""How long a rehearsal may spend on one piece before the log is compacted in spite of it."""
 _SEARCH_BYTES: Final = 1 << 20
 _STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
 _MANUAL: Final = "`raftlog docs class-upgrades`"
@@ -110,6 +112,8 @@ class Standby:
         self._own_turn_after: Index = 0
         self._searched_to: Index = 0
         self._busy_since: Micros | None = None
+        self._rehearsed_at: Micros | None = None
+        """When the running rehearsal got its last piece."""
         self._crossed_state: RestoredState | None = None
         self._looked_at: EntryId | None = None
         """The entry after the base, once it is known not to be a switch to the node's own code."""
@@ -397,7 +401,7 @@ class Standby:
         Only a peer's snapshot lets it compact its log, since a helper's state is not verified at any time.
         """
         if not self.why_no_state or self.deployment is None:
-            is_long = self.crossing is None and self._replica.snapshot_schedule.is_log_long
+            is_long = self.crossing is None and self._should_compact
             return self._base_index + 1 if is_long else 0
         crossing, last = self.crossing, self._state.log.last.index
         if crossing is not None and crossing.is_orphaned:
@@ -408,9 +412,15 @@ class Standby:
             wanted = max(self._since - 1, 1)
         else:
             wanted = 0
-        if self._replica.snapshot_schedule.is_log_long:
+        if self._should_compact:
             wanted = max(wanted, self._base_index + 1)
         return wanted if self._base_index < wanted <= last else 0
+
+    @property
+    def _should_compact(self) -> bool:
+        """A fetched snapshot ends a rehearsal, so that a large state under load would never finish one."""
+        is_rehearsing = self._rehearsed_at is not None and self._now - self._rehearsed_at < _STALL_TIME
+        return not is_rehearsing and self._replica.snapshot_schedule.is_log_long
 
     @property
     def _since(self) -> Index:
@@ -462,9 +472,17 @@ class Standby:
         return takes_part and self._applier.may_run(crossing.code)
 
     async def _rehearse(self, pieces: AsyncIterator[bytes | SharedFile]) -> bool:
+        async def watched() -> AsyncIterator[bytes | SharedFile]:
+            async for piece in pieces:
+                self._rehearsed_at = self._now
+                yield piece
+
         began = self._now
-        if await self._take_over(pieces, is_rehearsal=True) is None:
-            return False
+        try:
+            if await self._take_over(watched(), is_rehearsal=True) is None:
+                return False
+        finally:
+            self._rehearsed_at = None
         self.stage, self.crossing_time = Stage.READY, self._now - began
         self._on_event("its new code can take over the state", {"code": str(self._applier.code)})
         self._context.schedule_full_run()

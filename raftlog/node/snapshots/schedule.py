@@ -260,8 +260,9 @@ class SnapshotSchedule:
         state, retention, wal = self._raft.state, self._retention, self._context.wal
         if (now := self._context.clock.monotonic()) >= self._next_check and not state.installing:
             self._next_check, last = now + _CHECK_INTERVAL, wal.recovered(self._group).last
-            fitting = wal.entries_within(self._group, last, _URGENT_FACTOR * retention.bytes)
-            is_long = last - state.snapshot.index > min(_URGENT_FACTOR * retention.entries, fitting)
+            factor = _URGENT_FACTOR * self._size_factor
+            fitting = wal.entries_within(self._group, last, factor * retention.bytes)
+            is_long = last - state.snapshot.index > min(factor * retention.entries, fitting)
             self._long_after = state.snapshot if is_long else None
         return self._long_after == state.snapshot
 

@@ -92,7 +92,7 @@ def test_a_class_that_lacks_the_command_of_a_pending_timer_is_found() -> None:
 
     versions = Versions(LEVEL)
     setting = RecordedCommand(0, 0, 0, 1, encode_call(Alarms.set, "tea", SECOND))
-    snapshot = Replayer(Alarms, versions=versions).snapshot_after([setting])
+    snapshot = list(Replayer(Alarms, versions=versions).snapshot_after([setting]))
     sides = (Replayer(each, versions=versions, snapshot=lambda: snapshot) for each in (Alarms, Without))
     comparison = Comparison(*sides, [], from_snapshot=True)
     text = describe(comparison, comparison.find(), str)

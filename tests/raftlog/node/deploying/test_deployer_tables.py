@@ -1,0 +1,96 @@
+"""Whole nodes change between dicts, tables and atomic classes in virtual time."""
+
+from contextlib import suppress
+
+import msgspec
+
+from raftlog import Machine, MachineFault, Table, command, query
+from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
+from tests.raftlog.node.deploying.support import crash_all, deployer_of, restart, wait_until_in_force
+from tests.support.cluster import client_of, node_of, run_cluster, wait_for_equal_states
+from tests.support.polling import until
+
+
+class Calls(Machine):
+    def __init__(self) -> None:
+        self.counts = {}
+
+    @command
+    def add(self, amount: int, fails: bool) -> None:
+        for key in range(50):
+            self.counts[key] = self.counts.get(key, 0) + amount
+        assert not fails
+
+    @query
+    def read(self) -> list[int]:
+        return list(self.counts.values())
+
+
+class InDict(Calls):
+    name = "Counts"
+    counts: dict[int, int]
+
+
+class Atomic(InDict, atomic=True):
+    name = "Counts"
+
+
+class InTable(Calls):
+    name = "Counts"
+    counts: Table[int, int]
+
+
+class Migrated(Calls, predecessor=InTable):
+    name, version = "Counts", 2
+    counts: Table[int, int]
+    copies: Table[str, int]
+
+    def migrate(self, old: InTable) -> None:
+        self.copies.update((str(key), count) for key, count in old.counts.items())
+
+
+class WithoutCopies(Calls):
+    name, version = "Counts", 2
+    counts: Table[int, int]
+
+
+async def add(world) -> int:
+    """Add 1, and 100 in a command that fails. Return the count that all keys have then."""
+    async with client_of(world, "adder", deadline=30) as client:
+        await client.call(Calls.add, 1, False)
+        with suppress(MachineFault):
+            await client.call(Calls.add, 100, True)
+        counts = await client.call(Calls.read)
+    assert counts == counts[:1] * 50
+    return counts[0]
+
+
+def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code():
+    async def scenario(world):
+        await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+        assert await add(world) == 101
+        for machine, count in ((Atomic, 102), (InDict, 203), (InTable, 204), (InDict, 305), (InDict, 406)):
+            await crash_all(world, machine)
+            await wait_until_in_force(*world.hosts)
+            assert await add(world) == count
+            await wait_for_equal_states(world)
+
+    run_cluster(scenario, machine=InDict, names_code=True)
+
+
+def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts():
+    async def scenario(world):
+        await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+        await add(world)
+        for machine, count in ((Migrated, 2), (WithoutCopies, 3)):
+            await restart(world, machine, *world.hosts)
+            await wait_until_in_force(*world.hosts)
+            await until(
+                lambda: all(node_of(host).replica(0).applier.machine.version == 2 for host in world.hosts), 30
+            )
+            assert await add(world) == count
+            await wait_for_equal_states(world)
+        kept = [msgspec.msgpack.decode(each) for host in world.hosts for each in host.codes.dropped]
+        assert kept[:2] == [{"copies": {str(key): 1 for key in range(50)}}] * 2
+
+    run_cluster(scenario, machine=InTable, names_code=True)
