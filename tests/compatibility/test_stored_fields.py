@@ -25,6 +25,7 @@ STORED = """
     raftlog.machine.sessions:_Row raftlog.machine.sessions:_OwnedRow raftlog.machine.timer_table:_Chunk
     raftlog.machine.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
     raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
+    raftlog.machine.atomic.state:TableHead raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:_Record
     raftlog.server.splitting.trials:_Stored
     raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries

@@ -13,6 +13,7 @@ from xxhash import xxh3_64_intdigest, xxh3_128_digest
 
 from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, needs_conversion
 from raftlog.machine.atomic.rows import Batch
+from raftlog.machine.atomic.state import SavedRows, TableHead
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_contents
@@ -46,12 +47,12 @@ class TableTakeover:
         self,
         machine: StateMachine,
         name: str,
-        saved: msgspec.Raw | tuple[int, Iterable[Batch]],
+        saved: msgspec.Raw | tuple[TableHead, SavedRows],
         checks: RowChecks,
         *,
         is_rehearsal: bool,
     ) -> None:
-        """Fill a table from an encoded dict, or from the signature and rows of a table."""
+        """Fill a table from an encoded dict, or from the head and rows of a table."""
         store = store_of(machine)
         assert store is not None, f"{name} is a table"
         assert machine._state is not None, f"{name} is a table"
@@ -65,15 +66,16 @@ class TableTakeover:
 
         batches: Iterable[Batch]
         if isinstance(saved, msgspec.Raw):
-            signature = None
             batches = batches_of_dict(
                 table.type, hint, saved, lambda old, new: checks.check_key(place, old, new)
             )
         else:
-            signature, batches = saved
-        if needs_conversion(table.type, signature):
-            batches = self._converted(name, batches, convert, is_rehearsal=is_rehearsal)
-        table.rows.load(batches)
+            head, rows = saved
+            if not needs_conversion(table.type, head.signature):
+                table.rows.load_packed(rows.packed, head.totals)
+                return
+            batches = rows
+        table.rows.load(self._converted(name, batches, convert, is_rehearsal=is_rehearsal))
 
     def _converted(
         self,

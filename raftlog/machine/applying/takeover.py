@@ -33,8 +33,7 @@ from raftlog.util.text import describe_error
 
 if TYPE_CHECKING:
     from raftlog.machine.applying.table_takeover import TableTakeover
-    from raftlog.machine.atomic.rows import Batch
-    from raftlog.machine.atomic.state import TableHead
+    from raftlog.machine.atomic.state import SavedRows, TableHead
 
 _MAX_SHOWN = 60
 """The max characters of a value in a message."""
@@ -174,7 +173,7 @@ class Takeover:
         reader = StreamReader(pieces)
         head, built_in = reader.head(), list(reader.parts())
         had_tables, parts = detect_tables(reader.parts())
-        tables: Iterable[tuple[TableHead, Iterator[Batch]]] = ()
+        tables: Iterable[tuple[TableHead, SavedRows]] = ()
         old: Mapping[str, msgspec.Raw]
         if had_tables:
             from raftlog.machine.atomic.state import read_saved
@@ -210,7 +209,7 @@ class Takeover:
         machine: StateMachine,
         saving: ClassState,
         dicts: Mapping[str, msgspec.Raw],
-        tables: "Iterable[tuple[TableHead, Iterator[Batch]]]",
+        tables: "Iterable[tuple[TableHead, SavedRows]]",
         *,
         is_rehearsal: bool,
     ) -> None:
@@ -226,7 +225,7 @@ class Takeover:
             for head, batches in tables:
                 name = self._table = head.name
                 if name in saving.table_names:
-                    loader.load(machine, name, (head.signature, batches), self, is_rehearsal=is_rehearsal)
+                    loader.load(machine, name, (head, batches), self, is_rehearsal=is_rehearsal)
                 elif name in saving.names:
                     rows = encode_as_dict(head.totals.rows, batches, saving.saved_types[name])
                     old = {name: msgspec.Raw(b"".join(rows))}

@@ -164,7 +164,7 @@ def _check_order(value: object) -> None:
 def _object_check(
     node: shapes.DataclassType | shapes.StructType, is_plain: bool, root: shapes.Type
 ) -> _Check:
-    cls, names = classes_of(node)[0], frozenset(field.name for field in node.fields)
+    cls, fields = classes_of(node)[0], frozenset(field.name for field in node.fields)
     declared = {each for part in walk_type(root) for each in classes_of(part)}
     nested = [
         (field.name, check)
@@ -173,8 +173,15 @@ def _object_check(
     ]
     # A hook sets its further attributes again at each fetch, and the codec of models has its own check.
     hook = getattr(cls, "__post_init__", None) or getattr(cls, "__attrs_post_init__", None)
-    names = names.union(getattr(getattr(hook, "__code__", None), "co_names", ()))
+    names = fields.union(getattr(getattr(hook, "__code__", None), "co_names", ()))
     takes_any_name = not isinstance(node, ModelType) and bool(cls.__dictoffset__)
+    # msgspec leaves a missing field to the class's default, and does not encode it. A later default would change it.
+    defaults = {
+        field.name: field.default
+        for field in node.fields
+        if field.default is not msgspec.NODEFAULT
+        and getattr(cls, field.name, msgspec.NODEFAULT) is field.default
+    }
     own_codec = cache(lambda: codec_of(node, STATE))
 
     def is_set_by_hook(value: Any, name: str) -> bool:
@@ -190,7 +197,9 @@ def _object_check(
                     f"{kind.__name__} would come back as {cls.__name__}: annotate a union of both"
                 )
             return
-        if takes_any_name and not names.issuperset(vars(value)):
+        if takes_any_name and vars(value).keys() != fields:
+            for name, default in defaults.items():
+                vars(value).setdefault(name, default)
             for name in vars(value):
                 if (
                     name not in names

@@ -238,7 +238,7 @@ def test_a_damaged_record_of_the_rehearsal_changes_no_row():
 
 
 def test_rows_reach_the_file_while_they_arrive_and_unused_states_lose_it(tmp_path):
-    old = filled(shop(), {f"k{n:03}": Row("tea", 1) for n in range(400)})
+    old = filled(shop(), {f"k{n:03}": Row("tea", 1) for n in range(800)})
     takeover, files = Takeover(Applier(shop(value=CappedRow), folder=tmp_path), accepts_loss=False), []
     rehearsed = takeover.rehearse(files.append(count_files(tmp_path)) or piece for piece in snapshot(old))
     assert (files[-10], count_files(tmp_path), rehearsed.dropped) == (1, 0, [])
