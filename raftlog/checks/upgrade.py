@@ -5,12 +5,14 @@ comparison.
 """
 
 import asyncio
+import tempfile
 import warnings
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import islice
 from pathlib import Path
 from random import Random
+from typing import cast
 
 import msgspec
 
@@ -27,6 +29,8 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.topology import GroupName, GroupRole
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.division import table_names
 from raftlog.machine.naming import stored_topology
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import StreamReader, write_stream
@@ -49,7 +53,7 @@ _RUNS, _CALLS = 8, 60
 _SHRINK_SECONDS = 5.0
 """The time limit for shrinking, in seconds."""
 
-Chunks = Sequence[bytes | SharedFile]
+Chunks = Collection[bytes | SharedFile]
 
 
 class UpgradeWarning(UserWarning):
@@ -64,6 +68,8 @@ class _History(msgspec.Struct):
     """The snapshot that the commands start from; None for the initial state."""
     listed: ListedGroup | None = None
     """The group that the history is from; None for group 0, and if the history is not from a cluster."""
+    workspace: Workspace | None = None
+    """Holds the states and snapshots of a cluster, whose tables may be larger than memory."""
 
 
 def check_upgrade(
@@ -128,16 +134,18 @@ def check_upgrade(
         )
     if backup is not None:
         samples = KeySamples(shards=0)
-        for name, history in _read_histories(Path(backup), old, new, machine):
-            _add_keys(samples, old, history)
-            if commands is not None:
-                history.commands += _recorded(old, commands)
-            try:
-                _check(old, new, history)
-            except CheckFailed as failed:
-                if not GroupName.parse(name).is_whole:
-                    failed.add_note(f"This was found in the shard {name}.")
-                raise
+        scratch = Path(tempfile.gettempdir()) if _has_tables(old) or _has_tables(new) else None
+        with closing(Workspace(new, scratch)) as workspace:
+            for name, history in _read_histories(Path(backup), old, new, machine, workspace):
+                _add_keys(samples, old, history)
+                if commands is not None:
+                    history.commands += _recorded(old, commands)
+                try:
+                    _check(old, new, history)
+                except CheckFailed as failed:
+                    if not GroupName.parse(name).is_whole:
+                        failed.add_note(f"This was found in the shard {name}.")
+                    raise
     elif commands is not None:
         samples = KeySamples()
         _check(old, new, _History(_recorded(old, commands)))
@@ -154,6 +162,10 @@ def check_upgrade(
             raise CheckFailed(moved)
 
 
+def _has_tables(machine: type[StateMachine] | None) -> bool:
+    return machine is not None and (bool(table_names(machine)) or _has_tables(machine._predecessor))
+
+
 def _add_keys(samples: KeySamples, old: type[StateMachine], history: _History) -> None:
     """Add the recorded commands and the stored keys of a shard to `samples`."""
     if (listed := history.listed) is None or not listed.shards:
@@ -163,7 +175,7 @@ def _add_keys(samples: KeySamples, old: type[StateMachine], history: _History) -
         if not command.membership:
             samples.commands.setdefault(command.body, set()).add(listed.shard)
     if history.snapshot is not None:
-        samples.stored += _replayer(old, old, history.snapshot).stored_keys(listed.shard, listed.shards)
+        samples.stored += _replayer(old, old, history).stored_keys(listed.shard, listed.shards)
 
 
 def _check_generated(
@@ -249,11 +261,13 @@ def _recorded(machine: type[StateMachine], commands: Sequence[bytes]) -> list[Re
 def _check(old: type[StateMachine], new: type[StateMachine], history: _History) -> None:
     """Compare the classes from the start of the history and again from a snapshot after it, then test the migration."""
     schemas = _compare(old, new, history)
-    final_snapshot = _replayer(old, old, history.snapshot).snapshot_after(history.commands)
-    _compare(old, new, _History(history.commands, final_snapshot))
+    pieces = _replayer(old, old, history).snapshot_after(history.commands)
+    snapshot = list(pieces) if history.workspace is None else history.workspace.save(pieces)
+    final = msgspec.structs.replace(history, snapshot=snapshot)
+    _compare(old, new, final)
     if new.version > old.version:
         upgraded = RecordedCommand(0, 0, 0, 0, b"", membership_with(Versions(LEVEL, new.version)))
-        [answer] = _replayer(new, old, final_snapshot).replay(ReplayRequest([upgraded], [])).answers
+        [answer] = _replayer(new, old, final).replay(ReplayRequest([upgraded], [])).answers
         if answer.fault:
             raise CheckFailed(f"after the commands, {answer.fault}")
     else:
@@ -263,8 +277,8 @@ def _check(old: type[StateMachine], new: type[StateMachine], history: _History) 
 def _compare(old: type[StateMachine], new: type[StateMachine], history: _History) -> tuple[Schema, Schema]:
     """Replay a history with both classes, and return their schemas. Raise `CheckFailed` at the first difference."""
     comparison = Comparison(
-        _replayer(old, old, history.snapshot),
-        _replayer(new, old, history.snapshot),
+        _replayer(old, old, history),
+        _replayer(new, old, history),
         history.commands,
         from_snapshot=history.snapshot is not None,
     )
@@ -277,11 +291,13 @@ def _place(recorded: RecordedCommand) -> str:
     return f"{f'entry {recorded.index}, ' if recorded.index else ''}command {recorded.ordinal}"
 
 
-def _replayer(machine: type[StateMachine], before: type[StateMachine], snapshot: Chunks | None) -> Replayer:
+def _replayer(machine: type[StateMachine], before: type[StateMachine], history: _History | None) -> Replayer:
+    snapshot, workspace = (None, None) if history is None else (history.snapshot, history.workspace)
     return Replayer(
         machine,
         versions=Versions(LEVEL, before.version),
         snapshot=None if snapshot is None else lambda: _as_written_by(machine.name, snapshot),
+        folder=None if workspace is None else workspace.folder,
     )
 
 
@@ -309,7 +325,7 @@ def _warn_of_version(old: Schema, new: Schema) -> None:
 
 
 def _read_histories(
-    backup: Path, old: type[StateMachine], new: type[StateMachine], name: str
+    backup: Path, old: type[StateMachine], new: type[StateMachine], name: str, workspace: Workspace
 ) -> Iterator[tuple[str, _History]]:
     """Yield the name and the history of each of the state machine's groups in a backup file or data directory."""
     classes = (old.name, new.name)
@@ -321,16 +337,21 @@ def _read_histories(
                 f"{backup} has no replica of {name or old.name}: use a backup, or the directory of another node"
             )
         for group in stored:
-            yield offline.listed.name_of(group), _read_directory(backup, offline, group, old.version)
+            yield (
+                offline.listed.name_of(group),
+                _read_directory(backup, offline, group, old.version, workspace),
+            )
         return
     summary = check_backup(backup)
     groups = _choose_groups(backup, summary.listed, summary.groups[0].machine, classes, name)
     with backup.open("rb") as source:
         for manifest, parts in BackupReader(source, str(backup)).groups():
             if manifest.group in groups:
-                own = list(islice(parts, len(manifest.own)))
+                own = workspace.save(islice(parts, len(manifest.own)))
                 shared = [SharedFile(part, len(part)) for part in parts]
-                history = _History([], [*shared, *own], summary.listed.find(manifest.group))
+                history = _History(
+                    [], [*shared, *own] if shared else own, summary.listed.find(manifest.group), workspace
+                )
                 yield summary.listed.name_of(manifest.group), history
                 if manifest.group == groups[-1]:
                     return
@@ -369,11 +390,16 @@ async def _read_node(directory: Path) -> OfflineNode:
         await disk.close()
 
 
-def _read_directory(directory: Path, offline: OfflineNode, wanted: GroupId, old_version: int) -> _History:
+def _read_directory(
+    directory: Path, offline: OfflineNode, wanted: GroupId, old_version: int, workspace: Workspace
+) -> _History:
     group = next(stored for stored in offline.groups if stored.group == wanted)
     first = first_compared(group.log.base.last.index, group.log.last.index)
     stretches = group.log.stretches(first, group.log.last.index) if first <= group.log.last.index else ()
     in_force: Membership = group.membership.membership
-    snapshot = None if group.snapshot is None else list(read_snapshot(directory, group.snapshot))
+    snapshot: Chunks | None = None
+    if group.snapshot is not None:
+        pieces = read_snapshot(directory, group.snapshot)
+        snapshot = list(pieces) if group.snapshot.shared else workspace.save(cast("Iterator[bytes]", pieces))
     commands = recorded_commands(directory, wanted, stretches, in_force, old_version)
-    return _History(commands, snapshot, offline.listed.find(wanted))
+    return _History(commands, snapshot, offline.listed.find(wanted), workspace)

@@ -120,8 +120,9 @@ def test_a_restore_replaces_the_initial_rows():
 # -- deployments
 
 
-@each_change
-def test_a_new_field_keeps_the_default_that_it_was_added_with(before, after):
+@pytest.mark.parametrize("before", ["table", "dict"])
+@pytest.mark.parametrize("after", ["table", "atomic"])
+def test_an_atomic_class_keeps_the_default_that_a_field_was_added_with(before, after):
     taken = take_over(filled(shop(before)), wider := shop(after, value=WiderRow))
     (second := Applier(wider)).install(taken.state)
     later = make_dataclass("WiderRow", [("item", str), ("count", int), ("note", str, "other")])

@@ -4,7 +4,8 @@ from contextlib import suppress
 
 import msgspec
 
-from raftlog import Machine, MachineFault, Table, command, query
+from raftlog import Machine, MachineFault, Table, check_upgrade, command, query
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.raftlog.node.deploying.support import crash_all, deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, node_of, run_cluster, wait_for_equal_states
@@ -78,10 +79,11 @@ def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code():
     run_cluster(scenario, machine=InDict, names_code=True)
 
 
-def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts():
+def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts(tmp_path):
     async def scenario(world):
         await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
         await add(world)
+        await back_up_to(SimNodes(world), tmp_path / "backup")
         for machine, count in ((Migrated, 2), (WithoutCopies, 3)):
             await restart(world, machine, *world.hosts)
             await wait_until_in_force(*world.hosts)
@@ -94,3 +96,4 @@ def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts():
         assert kept[:2] == [{"copies": {str(key): 1 for key in range(50)}}] * 2
 
     run_cluster(scenario, machine=InTable, names_code=True)
+    check_upgrade(InTable, Migrated, backup=tmp_path / "backup")
