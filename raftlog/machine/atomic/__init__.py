@@ -7,6 +7,7 @@
 - `store`: the encoded state of one instance, and the beginning and end of its calls.
 - `transaction`: the objects that one call has fetched or assigned.
 - `shards`: divides tables for a split, and finds rows in the wrong shard.
+- `paging`: the built-in query behind the console's pages of rows.
 - `references`: finds the objects that a long call can no longer reach.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
 - `rows`, `row_file`: a table's encoded rows, and the SQLite file that holds them.

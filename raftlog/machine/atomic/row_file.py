@@ -74,6 +74,8 @@ class RowFile:
                 self.pin_views()
             self.failure = self.failure or "the tables have been replaced"
             if self._connection is not None:
+                with suppress(sqlite3.ProgrammingError):  # closed before
+                    self._cursor.close()  # a failed statement would keep the deleted file open, and its space used
                 self._finalizer()
             _open_files.discard(self)
 

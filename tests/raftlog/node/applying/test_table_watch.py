@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import os
+from pathlib import Path
 
 import pytest
 
@@ -69,6 +70,10 @@ def damage(machine):
     return file.path
 
 
+def is_open(path):
+    return any(path.name in os.path.realpath(each) for each in Path("/proc/self/fd").glob("*"))
+
+
 def conditions(host):
     return {each.name: each.sentence for each in host.node.report.conditions()}
 
@@ -102,6 +107,7 @@ def test_a_damaged_replica_rebuilds_itself(finder, nodes, tmp_path):
         assert list(conditions(host)) == [Notice.TABLES_REBUILT]
         assert "malformed" in conditions(host)[Notice.TABLES_REBUILT]
         assert len(list(tmp_path.glob("*.db"))) == nodes
+        assert not is_open(path)
         await host.crash()
         await host.start()
         await wait_for_equal_states(world)

@@ -83,7 +83,9 @@ async def test_operators_see_sizes_rows_and_limits(tmp_path):
         response = await http.post("/machines/one/v1/add", json={"user": "x" * 5000})
         error = await response.json()
         assert (response.status, error["type"], error["fields"]["part"]) == (409, "TableLimitExceeded", "key")
-        assert "TableLimitExceeded" in await cli("call", "--machine", "one", "add", "x" * 5000, code=1)
+        assert "TableLimitExceeded" in await cli(
+            "call", "--json", "--machine", "one", "add", "x" * 5000, code=1
+        )
 
         # A page that meets damage waits for the rebuild.
         server.node.replica(0).applier.machine._raftlog_store.file.fail("a record is damaged")
