@@ -14,8 +14,7 @@ def error_of_large_change(*, keeps_garbage: bool) -> str:
 
         @command
         def extend_all(self) -> None:
-            for row in self.rows.values():
-                garbage.append(keeps_garbage and row)
+            garbage.extend(row for row in self.rows.values() if keeps_garbage)
             for key, row in reversed(self.rows.items()):
                 row += range(key)
 
