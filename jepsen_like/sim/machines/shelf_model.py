@@ -9,7 +9,9 @@ from jepsen_like.sim.machines.shelves import SLOTS, Action, Ending, Program, Rej
 Outcome: TypeAlias = tuple[str, list[int] | None]
 """The name of a command's error, or an empty string, and the numbers that the command reports."""
 _ACTIONS: tuple[Action, ...] = (*get_args(Action), "fill", "edit")
-_FAILURES: tuple[Ending, ...] = (*get_args(Ending)[1:], "rejects", "rejects", "rejects")
+_FAILURES: tuple[Ending, ...] = get_args(Ending)[1:]
+_DECLARED_SHARE = 0.7
+"""Most failures are declared errors, which report what the steps have seen, and cost no traceback."""
 
 
 @dataclass
@@ -35,7 +37,8 @@ class ShelfModel:
         """Return a random next program. A quarter of the programs fail."""
         actions = random.choices(_ACTIONS, k=random.randint(1, max_steps))
         steps = [Step(action, random.randrange(-2, SLOTS), random.randrange(1, 1000)) for action in actions]
-        ending: Ending = random.choice(_FAILURES) if random.random() < 0.25 else "returns"
+        failure: Ending = "rejects" if random.random() < _DECLARED_SHARE else random.choice(_FAILURES)
+        ending: Ending = failure if random.random() < 0.25 else "returns"
         return Program(self.key, self.revision, steps, ending)
 
     def after(self, program: Program) -> tuple["ShelfModel", Outcome]:

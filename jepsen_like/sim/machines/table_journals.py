@@ -1,9 +1,11 @@
 """The journals of combined plans with the feature `tables`, in two versions."""
 
+from typing import Annotated
+
 from jepsen_like.sim.machines.combined import BilledJournals, CombinedJournals, MigratedJournals
 from jepsen_like.sim.machines.journals import ROLLED_BACK
 from jepsen_like.sim.machines.shelves import Shelves
-from raftlog import Context, Table
+from raftlog import ByKey, Context, Table
 
 
 class TableJournals(BilledJournals, Shelves):
@@ -11,8 +13,8 @@ class TableJournals(BilledJournals, Shelves):
 
     name = "Journals"
     version = CombinedJournals.version
-    journals: Table[str, list[str]]  # type: ignore[assignment]
-    receipts: Table[str, list[tuple[str, str]]]  # type: ignore[assignment]
+    journals: Annotated[Table[str, list[str]], ByKey]  # type: ignore[assignment]
+    receipts: Annotated[Table[str, list[tuple[str, str]]], ByKey]  # type: ignore[assignment]
 
     def __init__(self) -> None:
         BilledJournals.__init__(self)
@@ -27,7 +29,7 @@ class TableJournals(BilledJournals, Shelves):
 class WithFeeTable(TableJournals):
     """The next version, whose migration turns a dict into a table."""
 
-    fees: Table[str, list[int]]  # type: ignore[assignment]
+    fees: Annotated[Table[str, list[int]], ByKey]  # type: ignore[assignment]
 
     def _take_over(self, old: TableJournals) -> None:
         assert self._state is not None, "an atomic class has annotated attributes"

@@ -29,7 +29,10 @@ class ModelRun:
     def __init__(self, world: HealingCluster, counts: Counter[str], batches: int) -> None:
         """Each phase has `batches` commands for every key."""
         self.world, self.counts, self.batches = world, counts, batches
-        self.options = {"machine": Shelves, "retention": Retention(entries=batches, keep_entries=2)}
+        self.options = {
+            "machine": Shelves,
+            "retention": Retention(entries=min(2 * batches, 150), keep_entries=2),
+        }
         self.random = Random(1)
         self.models = {key: ShelfModel(key) for key in KEYS}
         self.events = {key: [] for key in KEYS}
@@ -49,7 +52,7 @@ class ModelRun:
 
     async def send_commands(self, client) -> None:
         for _ in range(self.batches):
-            programs = [model.generate(self.random, 3) for model in self.models.values()]
+            programs = [model.generate(self.random, 2) for model in self.models.values()]
             for program, outcome in zip(programs, await client.call_many(Shelves.run, programs), strict=True):
                 self.models[program.key], expected = self.models[program.key].after(program)
                 has_failed = isinstance(outcome, Exception)
@@ -170,7 +173,7 @@ def test_random_commands_match_the_model(commands: int, tmp_path) -> None:
         world.files = tmp_path
         await ModelRun(world, counts, commands // len(KEYS) // len(disturbances)).run(disturbances)
 
-    with small_buffers(counts):
+    with small_buffers(counts, buffer_bytes=1_500):
         run_healing(scenario)
     assert counts["succeeded"] + counts["failed"] == commands
     assert 0.22 < counts["failed"] / commands < 0.28

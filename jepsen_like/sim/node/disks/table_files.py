@@ -13,7 +13,7 @@ FILE_READS = "effect/record-read-from-file"
 
 
 @contextmanager
-def small_buffers(counts: Counter[str]) -> Iterator[None]:
+def small_buffers(counts: Counter[str], *, buffer_bytes: int = 300) -> Iterator[None]:
     """Make small tables behave like large tables, and count their reads from real files as `FILE_READS`."""
     find = RowFile.find
 
@@ -23,7 +23,9 @@ def small_buffers(counts: Counter[str]) -> Iterator[None]:
         return find(file, *args, **kwargs)
 
     with (
-        patch.multiple(rows, RECORD_BYTES=200, BUFFER_BYTES=300, _BATCH_BYTES=2_000, _SAVED_RECORD_BYTES=180),
+        patch.multiple(
+            rows, RECORD_BYTES=200, BUFFER_BYTES=buffer_bytes, _BATCH_BYTES=2_000, _SAVED_RECORD_BYTES=180
+        ),
         patch.object(transaction, "SWEEP_BYTES", 2_000),
         patch.object(RowFile, "find", count_and_find),
     ):
