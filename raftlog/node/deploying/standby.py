@@ -164,6 +164,7 @@ class Standby:
 
     def continue_from(self, earlier: "Standby") -> None:
         """Keep what the standby from before a fetched snapshot has found out."""
+        self._discard(earlier._crossed_state)
         self.learn(earlier.deployment)
         self.stage, self.crossing_time, self._takeover = (
             earlier.stage,

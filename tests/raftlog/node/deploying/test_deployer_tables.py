@@ -1,14 +1,19 @@
 """Whole nodes change between dicts, tables and atomic classes in virtual time."""
 
+import asyncio
 from contextlib import suppress
 
 import msgspec
+import pytest
 
 from raftlog import Machine, MachineFault, Table, check_upgrade, command, query
+from raftlog.core.deployment import Stage
+from raftlog.node.deploying import switching
+from raftlog.node.deploying.standby import Standby
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.raftlog.node.deploying.support import crash_all, deployer_of, restart, wait_until_in_force
-from tests.support.cluster import client_of, node_of, run_cluster, wait_for_equal_states
+from tests.support.cluster import SMALL, client_of, leader_of, node_of, run_cluster, wait_for_equal_states
 from tests.support.polling import until
 
 
@@ -66,6 +71,7 @@ async def add(world) -> int:
     return counts[0]
 
 
+@pytest.mark.medium
 def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code():
     async def scenario(world):
         await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
@@ -79,6 +85,7 @@ def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code():
     run_cluster(scenario, machine=InDict, names_code=True)
 
 
+@pytest.mark.medium
 def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts(tmp_path):
     async def scenario(world):
         await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
@@ -97,3 +104,36 @@ def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts(tmp_path):
 
     run_cluster(scenario, machine=InTable, names_code=True)
     check_upgrade(InTable, Migrated, backup=tmp_path / "backup")
+
+
+@pytest.mark.medium
+def test_a_slow_rehearsal_under_load_and_a_far_slower_crossing_both_end(monkeypatch):
+    take_over, crossings = Standby._take_over, []
+
+    async def slowly(self, pieces, *, is_rehearsal=False):
+        taken = await take_over(self, pieces, is_rehearsal=is_rehearsal)
+        crossings.extend([] if is_rehearsal else [self.crossing.at])
+        await asyncio.sleep(4 if is_rehearsal else 13)
+        return taken
+
+    monkeypatch.setattr(Standby, "_take_over", slowly)
+    monkeypatch.setattr(switching, "MIN_CROSSING_TIME", 0)
+
+    async def scenario(world):
+        await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+        first, second = (host for host in world.hosts if host is not leader_of(world))
+        world.machine = InTable
+        await first.stop()
+        await first.start()
+        async with asyncio.timeout(10), client_of(world, "load") as client:
+            while (standby := deployer_of(first).standby) is None or standby.stage is not Stage.READY:
+                await client.call(Calls.add, 1, False)
+                await asyncio.sleep(0.03)
+        await second.stop()
+        await second.start()
+        await until(lambda: len(set(crossings)) > 1, 60)
+        await wait_until_in_force(first, second)
+
+    run_cluster(
+        scenario, machine=InDict, names_code=True, retention=msgspec.structs.replace(SMALL, entries=20)
+    )
