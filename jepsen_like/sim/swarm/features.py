@@ -31,6 +31,8 @@ class Feature:
     """The features with which the product cannot combine this feature, each with the reason."""
     first_seed: int = 0
     """Lower seeds never have the feature, and so keep their plans."""
+    kafka_share: float = 0.5
+    """The share of this feature's plans that have each Kafka feature. A lower share pays for a costly feature."""
 
 
 FEATURES = (
@@ -87,6 +89,7 @@ FEATURES = (
         ),
         excludes={"history": "the key-value store saves its own state, so its subclasses cannot have tables"},
         first_seed=FIRST_TABLES_SEED,
+        kafka_share=0.1,
     ),
 )
 
@@ -114,16 +117,18 @@ def all_pairs() -> list[Pair]:
 
 
 def choose_features(seed: int) -> list[Feature]:
-    """Choose each feature for half of the seeds, independently, so that a new feature changes no other choice."""
+    """Choose each feature for half of the seeds, independently, except for `excludes` and `kafka_share`."""
     rolls = {feature.name: Random(f"{seed}/has {feature.name}").random() for feature in FEATURES}
     chosen = [feature for feature in FEATURES if rolls[feature.name] < 0.5 and seed >= feature.first_seed]
-    return [
+    chosen = [
         feature
         for feature in chosen
         if not any(
             Pair(feature, rival).exclusion and rolls[rival.name] < rolls[feature.name] for rival in chosen
         )
     ]
+    kafka_share = min((feature.kafka_share for feature in chosen), default=0.5)
+    return [feature for feature in chosen if not feature.needs_kafka or rolls[feature.name] < kafka_share]
 
 
 def features_of(plan: Plan) -> list[Feature]:

@@ -53,7 +53,7 @@ def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
 
 
 def test_later_seeds_combine_tables_with_everything_except_history() -> None:
-    chosen = [{each.name for each in choose_features(FIRST_TABLES_SEED + number)} for number in range(100)]
+    chosen = [{each.name for each in choose_features(FIRST_TABLES_SEED + number)} for number in range(500)]
     counts = Counter(name for names in chosen if "tables" in names for name in names)
     assert {each.name for each in FEATURES} - counts.keys() == {"history"}
     assert min(counts.values()) >= 10
