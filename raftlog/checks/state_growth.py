@@ -18,7 +18,7 @@ import msgspec
 from raftlog.checks.command_log import START, entry_of
 from raftlog.checks.detectors.divergence import Place
 from raftlog.checks.detectors.side_effects import is_user_code
-from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter
+from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, run_limited
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.serialization import split_call
@@ -31,6 +31,8 @@ _ARGUMENTS: Final = 3
 """The number of generated calls to try per command, since the command may reject the first."""
 _MAX_STEPS: Final = 200_000
 """Lines after which a command is skipped."""
+_TRACED_EVERY: Final = 50
+"""Of an atomic class's later calls, only one in this many has its lines counted: tracing makes a table's scan slow."""
 _CALL_SECONDS: Final = 1.0
 _TOTAL_SECONDS: Final = 60.0
 
@@ -75,7 +77,10 @@ def _growing_sort(machine: type[Machine], body: bytes) -> tuple[Place, int] | No
         varied = _varied(body, number)
         command = varied if replica.machine.check(varied) is None else body
         entry = entry_of([command], number, START + number, machine.version)
-        StepCounter().run(lambda: replica.apply(entry), _MAX_STEPS, _CALL_SECONDS)
+        if machine._is_atomic and number > _CALLS[1] and number % _TRACED_EVERY:
+            run_limited(lambda: replica.apply(entry), _CALL_SECONDS)
+        else:
+            StepCounter().run(lambda: replica.apply(entry), _MAX_STEPS, _CALL_SECONDS)
 
     for previous_count, counted in pairwise((0, *_CALLS)):
         for number in range(previous_count + 1, counted):

@@ -18,10 +18,9 @@ from raftlog.util.clock import SystemClock
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, names_in
 from tests.raftlog.admin.backup.test_salvage import offline_node_of
 from tests.raftlog.archive.sim_archivers import SECOND, archiving
-from tests.raftlog.archive.tickets import AtomicTickets, TabledTickets
+from tests.raftlog.archive.tickets import AtomicTickets, NoName, TabledTickets
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.support.cluster import SimulatedCluster, leader_of, node_of, submit, wait_for_leader
-from tests.support.polling import until
 from tests.support.servers import member, restored_member
 
 pytestmark = pytest.mark.medium
@@ -123,7 +122,9 @@ async def test_a_node_is_salvaged(tickets, tmp_path, databases):
     async with member(node, tickets, retention=retention) as server, Client([server.advertised]) as client:
         for name in OWNERS.values():
             await client.call(tickets.sell, name)
-        await until(lambda: server.node.status().first != 1, timeout=None, interval=0.02)
+        while server.node.status().first == 1:  # until the salvage needs a snapshot
+            with pytest.raises(NoName):
+                await client.call(tickets.sell, "")
         await client.call(tickets.sell, "late")
     warnings = []
     await salvage(
