@@ -1,7 +1,8 @@
 """Finds data whose bytes survive a change of code while their meaning does not.
 
 Enum members are stored by value, and parameters and the fields of some objects by position. So a switch lists the name
-behind each value and position, and the next code is compared with that list.
+behind each value and position, and the next code is compared with that list. The list also has the defaults that an
+object may not store: those of a struct with `omit_defaults`, and of a dataclass field that is newer than the object.
 """
 
 import gc
@@ -11,15 +12,21 @@ from enum import Enum, Flag
 from types import ModuleType
 from typing import Any
 
+import msgspec
+import xxhash
 from msgspec import inspect as shapes
 
 from raftlog.core.deployment import StoredNames
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import handlers_of
+from raftlog.machine.serialization import encode_result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
-from raftlog.machine.values.nodes import walk_type
+from raftlog.machine.values.nodes import classes_of, walk_type
 from raftlog.machine.values.type_tree import type_tree
+
+_DEFAULT = "="
+"""Begins the key of a default, which continues with the field's name."""
 
 
 def stored_names(machine: type[StateMachine]) -> StoredNames:
@@ -33,6 +40,8 @@ class MovedNames:
     def __init__(self, before: StoredNames, machine: type[StateMachine]) -> None:
         self._moved: dict[type, dict[str, str]] = {}
         """What each such value or position would turn into, by type."""
+        self._defaults: dict[type, dict[str, str]] = {}
+        """The new encodings of the changed defaults, by type and field."""
         types = _types_by_label(machine)
         for label, old_names in before:
             if label in types:
@@ -40,13 +49,19 @@ class MovedNames:
                 if moved := {
                     key: f"{label}.{name} would turn into {label}.{now.get(key, 'nothing')}"
                     for key, name in old_names
-                    if name in now.values() and now.get(key) != name
+                    if not key.startswith(_DEFAULT) and name in now.values() and now.get(key) != name
                 }:
                     self._moved[kind] = moved
+                if changed := {
+                    key[1:]: now[key]
+                    for key, old in old_names
+                    if key.startswith(_DEFAULT) and now.get(key, old) != old
+                }:
+                    self._defaults[kind] = changed
 
     def find(self, values: Iterable[object]) -> str:
         """Describe the first affected object within some restored values, or return ""."""
-        waiting, seen = list(values) if self._moved else [], set[int]()
+        waiting, seen = list(values) if self._moved or self._defaults else [], set[int]()
         while waiting:
             value = waiting.pop()
             if (moved := self._moved.get(type(value))) is not None:
@@ -54,6 +69,12 @@ class MovedNames:
                     return next(iter(moved.values()))
                 if problem := moved.get(repr(value.value)):
                     return problem
+            for name, default in self._defaults.get(type(value), {}).items():
+                if name not in getattr(value, "__dict__", ()) and _encoded(getattr(value, name)) == default:
+                    return (
+                        f"{type(value).__name__}.{name} would change to its new default, because the object never "
+                        "stored the old one: keep the default, or assign the field in a migration"
+                    )
             if id(value) not in seen and not (callable(value) or isinstance(value, Enum | ModuleType)):
                 seen.add(id(value))
                 waiting += gc.get_referents(value)
@@ -95,5 +116,25 @@ def _names_in(node: shapes.Type) -> tuple[type, tuple[tuple[str, str], ...]] | N
             return kind, tuple((repr(member.value), member.name) for member in kind)
         case shapes.NamedTupleType() | shapes.StructType(array_like=True) if node.fields:
             return node.cls, tuple((str(position), field.name) for position, field in enumerate(node.fields))
+        case shapes.DataclassType() | shapes.StructType() if defaults := _unstored_defaults(node):
+            return classes_of(node)[0], defaults
         case _:
             return None
+
+
+def _unstored_defaults(node: shapes.DataclassType | shapes.StructType) -> tuple[tuple[str, str], ...]:
+    cls: Any = classes_of(node)[0]
+    omits = isinstance(node, shapes.StructType) and cls.__struct_config__.omit_defaults
+    return tuple(
+        (_DEFAULT + field.name, _encoded(field.default))
+        for field in node.fields
+        if field.default is not msgspec.NODEFAULT
+        and (omits or getattr(cls, field.name, cls) is field.default)
+    )
+
+
+def _encoded(default: object) -> str:
+    try:
+        return xxhash.xxh3_64_hexdigest(encode_result(default))
+    except (TypeError, ValueError, OverflowError):
+        return ""
