@@ -6,7 +6,7 @@ import runpy
 import statistics
 import time
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from functools import partial
 from typing import Any
@@ -29,7 +29,7 @@ from bench.figures import Range, range_of
 from bench.processes import ChildFailed
 from bench.writers import Writers
 from raftlog import Client
-from raftlog.admin import Operator, StatusReply
+from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.deployments import is_standby
 from raftlog.admin.local_cluster import restart_rank
 from raftlog.admin.redundancy import wait_for_verdict
@@ -116,7 +116,7 @@ class Subject:
             for first in range(start, entries, _FILL_ROWS):
                 await client.call(self._put, first, min(_FILL_ROWS, entries - first), 0)
             for address in self.nodes.addresses:
-                await take_snapshot(operator, address, META_GROUP, stall_timeout=PATIENCE)
+                await snapshot(operator, address)
 
     async def restart(self, entries: int, *, changes_code: bool) -> Wait:
         """Restart the nodes one at a time under a writer, and return the writer's longest wait."""
@@ -156,6 +156,15 @@ class Subject:
     def _change_code(self) -> None:
         self._limit += 1
         self._module.write_text(self._source(limit=self._limit))
+
+
+async def snapshot(operator: Operator, address: str) -> None:
+    """Let a node take a snapshot. A node that encodes a large dict may not respond for seconds."""
+    while True:
+        covers = (await wait_for_status(operator, address, lambda node: bool(node.groups))).groups[0].applied
+        with suppress(Unreachable):
+            await take_snapshot(operator, address, META_GROUP, covers=covers, stall_timeout=PATIENCE)
+            return
 
 
 def is_ready(node: StatusReply) -> bool:

@@ -23,13 +23,11 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.deployments import HERE, PATIENCE, Subject, is_ready
+from bench.deployments import HERE, PATIENCE, Subject, is_ready, snapshot
 from bench.figures import Range, range_of
 from bench.processes import family_use
 from raftlog import Client, Ok
 from raftlog.admin import Operator
-from raftlog.admin.snapshots import take_snapshot
-from raftlog.core.ids import META_GROUP
 
 _LONE_CALLS = 300
 _BATCH, _BATCHES = 500, 40
@@ -126,7 +124,7 @@ class Store(Subject):
         """Return the processor seconds of a single node's snapshot."""
         async with Operator() as operator:
             began = self._cpu_seconds()
-            await take_snapshot(operator, self.nodes.addresses[0], META_GROUP, stall_timeout=PATIENCE)
+            await snapshot(operator, self.nodes.addresses[0])
             return self._cpu_seconds() - began
 
     async def time_restart(self) -> float:

@@ -2,16 +2,20 @@
 
 The file is opened when the first record is written, so small tables need no descriptor. It has a WAL only while a
 snapshot reads an earlier state: a start never trusts the file, and a WAL would triple the writes.
+
+The checksums stay in memory, 8 bytes for each record. One in the file could not reveal a write that the disk has lost.
 """
 
 import sqlite3
 import threading
 import weakref
+from array import array
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
-from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
+
+from xxhash import xxh3_64_intdigest
 
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.database_file import PinnedDatabase, remove_database, scratch_file
@@ -26,12 +30,12 @@ _SETTINGS: Final = (
     "page_size = 4096", "journal_mode = off", "synchronous = off", "wal_autocheckpoint = 0", "secure_delete = on",
     "mmap_size = 0",
 )  # fmt: skip
-_SCHEMA: Final = "create table records (owner integer, start blob, body blob, unique (owner, start))"
-_FIND: Final = "select body from records where owner = ? and start {} ? order by start desc limit 1"
+_SCHEMA: Final = "create table records (id integer primary key, owner integer, start blob, body blob, unique (owner, start))"
+_FIND: Final = "select id, body from records where owner = ? and start {} ? order by start desc limit 1"
 _FIND_AT, _FIND_BEFORE = _FIND.format("<="), _FIND.format("<")
-_STORE: Final = "insert into records values {} on conflict (owner, start) do update set body = excluded.body"
+_STORE: Final = "insert into records values {} on conflict (id) do update set body = excluded.body"
 _LIST: Final = (
-    "select group_concat(id || ' ' || size) from (select rowid as id, length(body) as size from records "
+    "select group_concat(id || ' ' || size) from (select id, length(body) as size from records "
     f"where owner = ? and start >= ? order by start limit {_READ_RECORDS})"
 )
 _FAILURES: Final = (sqlite3.Error, OSError, UnicodeDecodeError)
@@ -58,6 +62,9 @@ class RowFile:
         """The views of the current content, which must be pinned before the next write."""
         self._pins = weakref.WeakSet[PinnedDatabase]()
         self._has_wal = False
+        self._checksums = array("Q", [0])
+        """The checksum of each record, by its id."""
+        self._free_ids = array("Q")
 
     def use_folder(self, folder: Path) -> None:
         """Keep the records in `folder` instead of in memory, also those that `__init__` has written."""
@@ -84,8 +91,11 @@ class RowFile:
         self.failure = self.failure or f"the scratch file of the tables failed: {problem}"
         return LocalFailure(self.failure)
 
-    def find(self, owner: int, key: bytes, *, before: bool) -> object:
-        """Return the last record that starts at or `before` a key. A damaged file may return anything. Hold `lock`."""
+    def find(self, owner: int, key: bytes, *, before: bool) -> tuple[int, bytes]:
+        """Return the id and body of the last record that starts at or `before` a key. Hold `lock`.
+
+        A damaged index may lead to another current record of the table.
+        """
         if self.failure or self._connection is None:
             raise self.fail("it was never written")
         try:  # a `bytearray` is bound without a search for adapters
@@ -94,30 +104,45 @@ class RowFile:
             ).fetchone()
         except _FAILURES as error:
             raise self.fail(error) from error
-        return found and found[0]
+        id, body = found or (0, None)
+        return id, self.verified(self._checksums, owner, id, body)
+
+    def verified(self, checksums: Sequence[int], owner: int, id: int, body: object) -> bytes:
+        """Return a body that was read, provided that it is what was last written."""
+        if (
+            type(body) is not bytes
+            or not 0 < id < len(checksums)
+            or xxh3_64_intdigest(body, owner) != checksums[id]
+        ):
+            raise self.fail("a record is missing or damaged")
+        return body
 
     def write(
         self,
         owner: int,
-        records: Sequence[tuple[bytes, bytes]],
-        removed: Iterable[bytes],
+        records: Iterable[tuple[int, bytes, Any]],
+        removed: Iterable[int],
         *,
         syncs: bool = False,
     ) -> None:
-        """Remove records, then store others. A bulk load `syncs`, or its dirty pages would delay the Raft log."""
+        """Remove records, then store others as id, start key and body. A new record has the id 0.
+
+        A bulk load `syncs`, or its dirty pages would delay the Raft log.
+        """
         with self.lock:
             self.pin_views()
             with self._between_transactions() as connection:
                 self._adjust(connection, syncs=syncs)
                 connection.execute("begin")
-                connection.executemany(
-                    "delete from records where owner = ? and start = ?", [(owner, start) for start in removed]
-                )
-                for first in range(0, len(records), _WRITTEN_RECORDS):
-                    part = records[first : first + _WRITTEN_RECORDS]
-                    connection.execute(
-                        _STORE.format(", ".join(["(?1, ?, ?)"] * len(part))), (owner, *chain(*part))
-                    )
+                self._remove(connection, removed)
+                values = list[object]()
+                for known_id, start, body in records:
+                    id = known_id or self._new_id()
+                    self._checksums[id] = xxh3_64_intdigest(body, owner)
+                    values += id, owner, start, body
+                for first in range(0, len(values), 4 * _WRITTEN_RECORDS):
+                    part = values[first : first + 4 * _WRITTEN_RECORDS]
+                    connection.execute(_STORE.format(", ".join(["(?, ?, ?, ?)"] * (len(part) // 4))), part)
                 connection.commit()
 
     def clear(self, owner: int) -> None:
@@ -126,7 +151,24 @@ class RowFile:
             if self._connection is not None:
                 self.pin_views()
                 with self._between_transactions() as connection:
-                    connection.execute("delete from records where owner = ?", (owner,))
+                    connection.execute("begin")
+                    found = connection.execute("select id from records where owner = ?", (owner,))
+                    self._remove(connection, array("q", (id for (id,) in found)))
+                    connection.commit()
+
+    def _new_id(self) -> int:
+        if self._free_ids:
+            return self._free_ids.pop()
+        self._checksums.append(0)
+        return len(self._checksums) - 1
+
+    def _remove(self, connection: sqlite3.Connection, ids: Iterable[int]) -> None:
+        for id in filter(None, ids):
+            if not 0 < id < len(self._checksums):
+                raise self.fail("its index is damaged")
+            connection.execute("delete from records where id = ?", (id,))
+            self._checksums[id] = 0
+            self._free_ids.append(id)
 
     def view(self) -> "FileView":
         """Return a view of the current records. This costs nothing until the view is read or the file changes."""
@@ -144,6 +186,7 @@ class RowFile:
                     self._between_transactions() as connection,
                 ):  # the view may just have died
                     view = self._unpinned.pop()
+                    view.checksums = self._checksums[:]
                     if self.path is None:
                         view.connection = _connect(":memory:")
                         weakref.finalize(view, view.connection.close)
@@ -203,10 +246,11 @@ class FileView:
 
     def __init__(self, file: RowFile) -> None:
         self.file = file
+        self.checksums: Sequence[int] = ()
         self.connection: sqlite3.Connection | None = None
         self.pinned: PinnedDatabase | None = None
 
-    def read(self, owner: int, start: bytes) -> Sequence[object]:
+    def read(self, owner: int, start: bytes) -> list[bytes]:
         """Return the next few records from a start key on. Raises LocalFailure."""
         if self.connection is None:
             self.file.pin_views()
@@ -221,9 +265,12 @@ class FileView:
                 ids.append(int(id))
                 if (total := total + int(size)) > _READ_BYTES:
                     break
-            columns = ", ".join(["(select body from records where rowid = ?)"] * len(ids)) or "null"
+            columns = ", ".join(["(select body from records where id = ?)"] * len(ids)) or "null"
             with closing(self.connection.execute(f"select {columns}", ids)) as cursor:
-                return tuple(cursor.fetchone())
+                return [
+                    self.file.verified(self.checksums, owner, *each)
+                    for each in zip(ids, cursor.fetchone(), strict=False)
+                ]
         except (*_FAILURES, ValueError) as error:
             raise self.file.fail(error) from error
 

@@ -9,10 +9,10 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate, chain, pairwise, repeat
 from operator import add, attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
-from xxhash import xxh3_64_digest, xxh3_64_intdigest
+from xxhash import xxh3_64_intdigest
 
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.row_file import FileView, RowFile
@@ -55,6 +55,8 @@ class _Record(msgspec.Struct, array_like=True, gc=False):
     size: int
     keys: list[bytes]
     values: list[bytes]
+    id: int = 0
+    """The record's id in the file, or 0 for a new record."""
 
     def copy(self) -> "_Record":
         return _Record(self.start, self.stop, self.size, self.keys.copy(), self.values.copy())
@@ -89,7 +91,7 @@ def pack(batches: Iterable[Batch]) -> Iterator[Packed]:
             stop = keys[end] if end < len(keys) else following[0]
             packed.starts.append(start)
             packed.records.append(
-                msgspec.Raw(_encode(_Record(start, stop, size, keys[first:end], values[first:end])))
+                msgspec.Raw(_encode((start, stop, size, keys[first:end], values[first:end])))
             )
             start = stop
         yield packed
@@ -116,7 +118,7 @@ class Rows:
     def _reset(self) -> None:
         self.count = self.size = self._digest = self._buffered = 0
         self._changed = [_Record(FIRST, END, 0, [], [])]
-        self._removed: list[bytes] = []
+        self._removed: list[int] = []
         self._recent: tuple[_Record, ...] = ()
 
     @property
@@ -200,7 +202,7 @@ class Rows:
         self._changed, (self.count, self.size, self._digest), unsynced = [], totals, 0
         for batch in batches:
             syncs, unsynced = divmod(unsynced + sum(map(len, batch.records)), _LOAD_FACTOR * BUFFER_BYTES)
-            self._write(batch.starts, batch.records, syncs=bool(syncs))
+            self._file.write(self._number, zip(repeat(0), batch.starts, batch.records), (), syncs=bool(syncs))
 
     def view(self, file: FileView) -> "RowsView":
         """Capture the rows. `file` is a view of the same moment."""
@@ -228,7 +230,9 @@ class Rows:
 
     def _read(self, key: bytes, *, before: bool) -> _Record:
         with (file := self._file).lock:
-            record = _checked(file, self._number, file.find(self._number, key, before=before))
+            id, body = file.find(self._number, key, before=before)
+            record = _decode(body)
+            record.id = id
             if not (record.start < key <= record.stop if before else record.start <= key < record.stop):
                 raise file.fail("a record is missing")
             self._recent = record, *self._recent[: _RECENT - 1 if record.size < _BATCH_BYTES else 0]
@@ -245,7 +249,7 @@ class Rows:
     def _merge_with_next(self, record: _Record) -> None:
         following = self._changed_record_at(record.stop)
         del self._changed[bisect_left(self._changed, following.start, key=_start)]
-        self._removed.append(following.start)
+        self._removed.append(following.id)
         self._buffered += _ROW_BYTES + len(following.start)
         record.stop = following.stop
         record.size += following.size
@@ -264,16 +268,10 @@ class Rows:
 
     def _flush(self, count: int, *, syncs: bool = False) -> None:
         """Write the first changed records to the file."""
-        records = self._changed[:count]
+        records = ((record.id, record.start, _encode(record)) for record in self._changed[:count])
         with self._file.lock:
-            self._write(map(_start, records), map(_encode, records), syncs=syncs)
+            self._file.write(self._number, records, self._removed, syncs=syncs)
             self._recent, self._changed, self._removed, self._buffered = (), self._changed[count:], [], 0
-
-    def _write(self, starts: Iterable[bytes], bodies: Iterable[Any], *, syncs: bool) -> None:
-        checksummed = [xxh3_64_digest(body, self._number) + body for body in bodies]
-        self._file.write(
-            self._number, list(zip(starts, checksummed, strict=True)), self._removed, syncs=syncs
-        )
 
 
 class RowsView(NamedTuple):
@@ -288,7 +286,7 @@ class RowsView(NamedTuple):
         """Yield all rows, in batches that depend on the rows alone. May run in any thread.
 
         Raises:
-            LocalFailure: the file is damaged. An outdated record is intact in itself, and shows only at the end.
+            LocalFailure: the file is damaged.
         """
         keys, values, size, totals = list[bytes](), list[bytes](), 0, Totals()
         for record in self._records():
@@ -309,18 +307,12 @@ class RowsView(NamedTuple):
         start, ahead, file = FIRST, dict[bytes, _Record](), self.file.file
         while start != END:
             if start not in self.changed and start not in ahead:
-                records = (_checked(file, self.number, body) for body in self.file.read(self.number, start))
+                records = map(_decode, self.file.read(self.number, start))
                 ahead = {record.start: record for record in records}
             if (record := self.changed.get(start) or ahead.get(start)) is None:
                 raise file.fail("a record is missing")
             yield record
             start = record.stop
-
-
-def _checked(file: RowFile, number: int, body: object) -> _Record:
-    if type(body) is not bytes or xxh3_64_digest(content := body[8:], number) != body[:8]:
-        raise file.fail("a record is missing or damaged")
-    return _decode(content)
 
 
 def _cuts(keys: list[bytes], values: list[bytes], size: int) -> Iterator[tuple[int, int, int]]:

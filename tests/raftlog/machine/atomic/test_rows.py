@@ -88,14 +88,17 @@ def test_a_lost_record_does_not_pass_for_absent_keys(tmp_path):
         rows.get(start)
 
 
-def test_an_outdated_record_does_not_reach_a_snapshot(tmp_path):
+def test_an_outdated_record_reaches_no_reader_and_no_snapshot(tmp_path):
     file, rows = new_rows(tmp_path, CONTENT)
     old = file._connection.execute("select body from records where rowid = 5").fetchone()
     for key, value in CONTENT:
         rows.put(key, value.upper())
     file._connection.execute("update records set body = ? where rowid = 5", old)
-    with pytest.raises(LocalFailure):
-        list(rows.view(file.view()).batches())
+    view = rows.view(file.view())
+    file.pin_views()
+    for reader in rows.scan(FIRST, END), view.batches():
+        with pytest.raises(LocalFailure, match="damaged"):
+            list(reader)
 
 
 def test_a_full_disk_is_a_local_failure(tmp_path):
