@@ -16,7 +16,7 @@ from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.builder import ChildBuilder
 from raftlog.node.splitting.handler_drain import HandlerDrain
-from raftlog.node.splitting.state_copier import needed_disk_space
+from raftlog.node.splitting.state_copier import needed_disk_space, size_for_timeout
 from raftlog.util.units import format_size
 
 _EARLY_CAMPAIGNS = 10
@@ -69,11 +69,16 @@ class SplitFollower:
                 yield ParentReport(group, obstacle=obstacle, has_other_class=True)
             elif (replica := self._replicas.get(group)) is not None:
                 if (builder := self._builders.get(group)) is None:
-                    yield ParentReport(group, replica.size, self._obstacle(replica))
+                    yield ParentReport(group, size_for_timeout(replica), self._obstacle(replica))
                 else:
                     number = builder.attempt.number
                     yield ParentReport(
-                        group, replica.size, builder.obstacle, number, builder.built, builder.failure
+                        group,
+                        size_for_timeout(replica),
+                        builder.obstacle,
+                        number,
+                        builder.built,
+                        builder.failure,
                     )
 
     def _class_obstacle(self, split: Split, parent: GroupId) -> str:

@@ -16,6 +16,8 @@ from raftlog.util.units import format_size
 
 _POLL_SECONDS = 0.005
 _MAX_POLLS = 400
+_ROW_BYTES = 500
+"""What a row adds to the timeout. However small the row is, `keep_keys` visits it in several copies."""
 
 
 def copies_on_disk(replica: Replica) -> bool:
@@ -25,7 +27,16 @@ def copies_on_disk(replica: Replica) -> bool:
 
 def needed_disk_space(replica: Replica) -> int:
     """Return the free bytes that dividing a state needs."""
-    return (5 if copies_on_disk(replica) else 2) * replica.size
+    tables = sum(
+        size for _, size in replica.apply_queue.table_watch.sizes.values()
+    )  # may exceed log and snapshot
+    return (5 if copies_on_disk(replica) else 2) * max(replica.size, tables)
+
+
+def size_for_timeout(replica: Replica) -> int:
+    """Return the size in bytes for which the division of a state gets time."""
+    tables = replica.apply_queue.table_watch.sizes.values()
+    return max(replica.size, sum(size + rows * _ROW_BYTES for rows, size in tables))
 
 
 class StateCopier:

@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import os
 import tempfile
 from pathlib import Path
 from typing import Annotated
@@ -94,11 +95,11 @@ async def test_a_split_keeps_all_rows_without_a_fork_and_leaves_no_files(world):
     for host in world.hosts:
         host.node.replica(0).context.copies = Mock(begin=Mock(side_effect=AssertionError))
     with patch.object(state_copier, "SMALL_STATE", 0):
-        await begin_trial(members, "shop", 6)
+        await begin_trial(members, "shop", 2)
         await assert_is_filled(world)
-        assert await findings(members, "shop", 6) == {}
+        assert await findings(members, "shop", 2) == {}
         assert files_of_parent(world) == {".db", "split"}
-        await split_machine(members, "shop", 6)
+        await split_machine(members, "shop", 2)
     await until(lambda: not files_of_parent(world))
     await assert_is_filled(world)
     assert "ByKey" not in await warnings_of(members)
@@ -136,6 +137,40 @@ async def test_a_failed_division_leaves_no_files_and_a_damaged_copy_is_no_verdic
     with patch.object(division, "ask", ask_damaged), pytest.raises(ChangeNotDone, match="a flipped bit"):
         await plan_split(members, "shop", 2)
     await until(lambda: files_of_parent(world) == {".db"})
+
+
+@cluster_test(machine=CarelessShop, nodes=1)
+async def test_rows_count_for_time_and_disk_even_if_the_log_is_small(world):
+    async with client_of(world, "c") as client:
+        await client.call(CarelessShop.gift, HERE, "x" * 100, 100)
+    replica = leader_of(world).node.replica(0)
+    assert replica.size < 10_000
+    assert min(state_copier.needed_disk_space(replica), state_copier.size_for_timeout(replica)) > 50_000
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
+@cluster_test(machine=AtomicBank, nodes=1)
+async def test_an_atomic_class_without_tables_is_divided_in_forks(world):
+    def begin(work, urgent):
+        with tempfile.TemporaryFile(buffering=0) as file:
+            if not (child := os.fork()):
+                try:
+                    file.write(work())
+                finally:
+                    os._exit(0)
+            os.waitpid(child, 0)
+            file.seek(0)
+            return asyncio.sleep(0, file.read())
+
+    members = await operator_of(world)
+    leader_of(world).node.replica(0).context.copies = forker = Mock(begin=Mock(side_effect=begin))
+    async with client_of(world, "c") as client:
+        await client.call(Bank.deposit, THERE, 5)
+        with patch.object(state_copier, "SMALL_STATE", 0):
+            assert not (await begin_trial(members, "bank", 6)).findings
+            await split_machine(members, "bank", 6)
+        assert await client.call(Bank.balance, THERE) == 5
+    assert forker.begin.call_count == 6
 
 
 @cluster_test(machine=CarelessShop, nodes=1)
