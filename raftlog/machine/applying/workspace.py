@@ -128,7 +128,7 @@ class _StreamFile(Collection[bytes]):
         return len(self._index)
 
     def __contains__(self, piece: object) -> bool:
-        return piece in iter(self)
+        return any(each == piece for each in self)
 
     def _add_to_index(self, piece: bytes) -> bytes:
         self._index.append((len(piece), xxh3_64_intdigest(piece)))

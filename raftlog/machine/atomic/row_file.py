@@ -30,7 +30,7 @@ _SETTINGS: Final = (
     "page_size = 4096", "journal_mode = off", "synchronous = off", "wal_autocheckpoint = 0", "secure_delete = on",
     "mmap_size = 0",
 )  # fmt: skip
-_SCHEMA: Final = "create table records (id integer primary key, owner integer, start blob, body blob, unique (owner, start))"
+_SCHEMA: Final = "create table records (id integer primary key, owner, start, body, unique (owner, start))"
 _FIND: Final = "select id, body from records where owner = ? and start {} ? order by start desc limit 1"
 _FIND_AT, _FIND_BEFORE = _FIND.format("<="), _FIND.format("<")
 _STORE: Final = "insert into records values {} on conflict (id) do update set body = excluded.body"

@@ -222,7 +222,7 @@ class _Values(ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __contains__(self, value: object) -> bool:
-        return value in iter(self)
+        return any(each is value or each == value for each in self)
 
     def __iter__(self) -> Iterator[V]:
         return (value for _, value in self._mapping.range())

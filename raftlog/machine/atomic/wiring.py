@@ -128,7 +128,7 @@ def _add_descriptors_later(cls: Any, state: AtomicState) -> None:
 def _wrap(cls: type, name: str, wrap: Callable[[Any], Any]) -> None:
     function = getattr(cls, name)
     if inheritance.as_written(function) is function:
-        wrapper = wraps(function)(wrap(function))
+        wrapper: Any = wraps(function)(wrap(function))
         wrapper._as_written = function
         setattr(cls, name, wrapper)
 

@@ -1,11 +1,13 @@
 """What a class may and may not do to a state that it takes over from other code."""
 
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from enum import Enum, Flag
+from functools import partial
 from random import Random
 from typing import NamedTuple
 
+import msgspec
 import pytest
 from pydantic import create_model
 
@@ -139,6 +141,18 @@ def test_a_value_must_keep_its_name(before, after, stored, problem):
     old.machine.rows["a"] = stored(before)
     with pytest.raises(StateLost, match=problem) if problem else nullcontext():
         assert len(take_over(old, rows_of(after)).state.machine.rows) == 1
+
+
+@pytest.mark.parametrize("define", [make_dataclass, partial(msgspec.defstruct, omit_defaults=True)])
+@pytest.mark.parametrize("stored", [{}, {"rate": 3}])
+def test_a_changed_default_does_not_change_an_object(define, stored):
+    before, after = (define("Loan", [("rate", int, default)]) for default in (1, 2))
+    old = Applier(rows_of(before), code=code_named("Old"))
+    old.apply(Log().no_op(encode_record(Switch(None, (), old.code, stored_names(rows_of(before))))))
+    old.machine.rows["a"] = loan = msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=before)
+    is_stored = b"rate" in msgspec.msgpack.encode(loan)
+    with nullcontext() if is_stored else pytest.raises(StateLost, match=r"Loan\.rate would change"):
+        assert take_over(old, rows_of(after)).state.machine.rows["a"].rate == loan.rate
 
 
 def test_the_parameters_of_a_pending_timer_must_keep_their_order():
