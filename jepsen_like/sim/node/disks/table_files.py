@@ -44,6 +44,7 @@ def damage_records(file: RowFile, how: Literal["flip", "lose"]) -> int:
         if how == "lose":
             connection.execute("delete from records where rowid = ?", (id,))
         else:
-            flipped = body[:-1] + bytes((body[-1] ^ 1,))
+            flipped = bytearray(body)
+            flipped[-2] ^= 1  # usually in the last value
             connection.execute("update records set body = ? where rowid = ?", (flipped, id))
     return len(records)
