@@ -5,6 +5,7 @@ call that raises simply drops its transaction.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from enum import Enum, auto
 from itertools import compress
 from typing import Any, Final
@@ -78,6 +79,8 @@ class _OpenTable(msgspec.Struct):
     """What one transaction holds of one table."""
 
     slots: dict[bytes, _Slot] = {}
+    held: dict[bytes, _Slot] = {}
+    """The rows that a command's sweep would have forgotten, but for a reference to them."""
     growth: int = 0
     added: "SortedList[bytes] | None" = None
     """The keys that exist and are not stored. They are sorted only once a loop needs them."""
@@ -88,10 +91,14 @@ class _OpenTable(msgspec.Struct):
 class Transaction:
     """The objects of one call.
 
-    Invariant: a row is forgotten only if the call cannot notice that, except as `Mode` says.
+    Invariants:
+
+    - A row is forgotten only if the call cannot notice that, except as `Mode` says.
+    - When a command sweeps, and so when it meets a limit, does not depend on `held` rows. Garbage may hold a row on one
+      replica only.
     """
 
-    __slots__ = ("_estimate", "_room", "_tables", "attributes", "mode", "predecessor")
+    __slots__ = ("_estimate", "_max_held", "_room", "_tables", "attributes", "mode", "predecessor")
 
     def __init__(self, mode: Mode) -> None:
         self.mode = mode
@@ -99,6 +106,7 @@ class Transaction:
         self.predecessor: Transaction | None = None
         """The transaction on the old state of a migration, whose rows may share objects with the new rows."""
         self._tables: dict[StoredTable, _OpenTable] = {}
+        self._max_held = 0
         self._room = SWEEP_BYTES
         """The bytes of further rows until the next sweep."""
         self._estimate = _FIRST_ESTIMATE
@@ -116,8 +124,8 @@ class Transaction:
 
     def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
         """Return the value of a key, or `ABSENT`. A loop passes the `stored` bytes that it has already read."""
-        slots = (self._tables.get(table) or self._open(table)).slots
-        if (slot := slots.get(key)) is not None:
+        opened = self._tables.get(table) or self._open(table)
+        if (slot := opened.slots.get(key)) is not None:
             return slot.value
         if (stored := stored or table.rows.get(key)) is None:
             return ABSENT
@@ -127,7 +135,7 @@ class Transaction:
         if self._room < 0:
             self._sweep()
         self._room -= ROW_OVERHEAD + len(key) + len(stored)
-        slots[key] = slot = _Slot(codec.decode(stored), stored)
+        opened.slots[key] = slot = opened.held.pop(key, None) or _Slot(codec.decode(stored), stored)
         return slot.value
 
     def set(self, table: StoredTable, key: bytes, value: Any) -> None:
@@ -137,6 +145,7 @@ class Transaction:
         if (slot := opened.slots.get(key)) is None:
             if self._room < 0:
                 self._sweep()
+            opened.held.pop(key, None)
             stored = table.rows.get(key)
             self._room -= ROW_OVERHEAD + len(key) + self._estimate
             existed = stored is not None
@@ -162,6 +171,7 @@ class Transaction:
         size = 0
         for table, opened in self._tables.items():
             changes.append((table.rows, changed := []))
+            opened.slots |= opened.held
             for key, slot in opened.slots.items():
                 if (data := _encoded(table.type, key, slot)) is not slot.stored:
                     changed.append((key, data))
@@ -177,9 +187,7 @@ class Transaction:
 
     def _check_size(self, table: StoredTable, size: int) -> None:
         if self.mode is Mode.COMMAND and size > limits.MAX_CHANGED_BYTES:
-            # The size so far depends on the earlier sweeps, and so on each replica's garbage collection.
-            limit = limits.MAX_CHANGED_BYTES
-            raise TableLimitExceeded(table.type.place, "changes", limit + 1, limit)
+            raise TableLimitExceeded(table.type.place, "changes", size, limits.MAX_CHANGED_BYTES)
 
     def _sweep(self) -> None:
         """Forget the rows that are no longer needed, and stop a command that has changed too much."""
@@ -187,7 +195,15 @@ class Transaction:
         candidates, size = self._find_candidates()
         if self.predecessor is not None:
             candidates += self.predecessor._find_candidates()[0]
-        if self.mode is not Mode.QUERY:
+        if self.mode is Mode.COMMAND:
+            self._forget_held()
+            slots = [opened.slots[key] for _, opened, key, _ in candidates]
+            for (_, opened, key, _), is_unreachable in zip(
+                candidates, find_unreachable(slots, may_share=False), strict=True
+            ):
+                if not is_unreachable:
+                    opened.held[key] = opened.slots[key]
+        elif self.mode is not Mode.QUERY:
             slots = [opened.slots[key] for _, opened, key, _ in candidates]
             candidates = list(compress(candidates, find_unreachable(slots, may_share=is_bulk)))
         for table, opened, key, data in sorted(candidates, key=lambda row: row[2]):
@@ -200,6 +216,20 @@ class Transaction:
         self._room = max(
             SWEEP_BYTES, size if is_bulk else min(3 * size, max(size, limits.MAX_CHANGED_BYTES) // 2)
         )
+
+    def _forget_held(self) -> None:
+        """Forget the held rows that are unreachable and unchanged by now, each time that their number has doubled."""
+        if sum(len(opened.held) for opened in self._tables.values()) <= self._max_held:
+            return
+        self._max_held = 0
+        for table, opened in self._tables.items():
+            for key in compress(
+                list(held := opened.held), find_unreachable(list(held.values()), may_share=False)
+            ):
+                with suppress(TableLimitExceeded):  # the end of the command raises it again
+                    if self._try_encoding(table.type, key, held[key]) is held[key].stored:
+                        del held[key]
+            self._max_held += 2 * len(held)
 
     def _find_candidates(self) -> tuple[list[tuple[StoredTable, _OpenTable, bytes, bytes | None]], int]:
         """Return the rows that this mode may forget, with their bytes, and the size of all rows."""
