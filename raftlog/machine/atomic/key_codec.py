@@ -5,7 +5,7 @@ no other type can misread it. Each part of a tuple ends with `00 01`, and its ze
 """
 
 import datetime as dt
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from enum import Enum
 from itertools import cycle
 from numbers import Number
@@ -44,6 +44,11 @@ class KeyCodec:
     def pack_bound(self, key: Any) -> bytes:
         """Encode the start or stop of a range, which may be the first parts of a tuple."""
         return self.pack(key)
+
+    def incomparable(self, bound: Any) -> Iterator[bytes]:
+        """Yield the prefixes of the keys that Python cannot compare with a bound: naive and aware datetimes."""
+        if isinstance(bound, dt.datetime):
+            yield _SCALARS[dt.datetime][0] + bytes((bound.utcoffset() is None,))
 
     def prefix_range(self, prefix: Any) -> tuple[bytes, bytes]:
         """Return the start and stop of the keys with a prefix."""
@@ -140,6 +145,11 @@ class _Tuple(KeyCodec):
         return b"t" + b"".join(
             [codec.pack(part).replace(b"\0", b"\0\xff") + _PART_END for codec, part in parts]
         )
+
+    def incomparable(self, bound: Any) -> Iterator[bytes]:
+        for at, (codec, part) in enumerate(zip(cycle(self._parts), bound)):
+            for prefix in codec.incomparable(part):
+                yield self.pack_bound(bound[:at]) + prefix.replace(b"\0", b"\0\xff")
 
     def unpack(self, data: bytes) -> Any:
         parts = data[1:].split(_PART_END)[:-1]

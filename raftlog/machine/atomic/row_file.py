@@ -207,7 +207,7 @@ class RowFile:
             yield connection
             (self._connection or connection).execute("begin exclusive")
         except (*_FAILURES, LocalFailure) as error:
-            raise self.fail(error) from error
+            raise self.fail(error.__cause__ or error) from error
 
     def _open(self) -> sqlite3.Connection:
         if self._folder is None:

@@ -1,7 +1,7 @@
 """`Table`: a typed, ordered mapping on disk."""
 
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
 from typing import Any, Generic, Self, TypeVar, get_args, overload
 
@@ -51,6 +51,11 @@ class Table(Generic[K, V], MutableMapping[K, V]):
 
     @cached_property
     def _parts(self) -> tuple[Store, StoredTable]:
+        if self._initial is None:
+            raise TypeError(
+                "this table's rows are gone, because its attribute was assigned: copy them first, as in "
+                "`batch = dict(self.pending)`"
+            )
         if not (types := get_args(getattr(self, "__orig_class__", None))):
             raise TypeError(
                 "this table has no types: annotate it in a Machine, or create it as Table[str, int]()"
@@ -149,6 +154,13 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         low, high = (FIRST, END) if prefix is None else keys.prefix_range(prefix)
         low = low if start is None else max(low, keys.pack_bound(start))
         high = high if stop is None else min(high, keys.pack_bound(stop))
+        for other in (
+            each for bound in (start, stop) if bound is not None for each in keys.incomparable(bound)
+        ):
+            if any(self._scan(other, other + END, reverse=False)):
+                raise TypeError(
+                    f"the range of {table.type.place} compares datetimes with and without a time zone"
+                )
         return (
             (keys.unpack(key), store.transaction.get(table, key, stored))
             for key, stored in self._scan(low, high, reverse=reverse)
@@ -175,30 +187,49 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         for key, _ in self._scan(FIRST, END, reverse=False):
             store.transaction.set(table, key, ABSENT)
 
-    def _replace(self, rows: object) -> None:
-        """Replace all rows, for an assignment to the attribute."""
+    def _replace(self, rows: object) -> "Table[K, V]":
+        """Replace all rows, for an assignment to the attribute, and return the attribute's new object.
+
+        With a dict, the old object would keep its rows, and the assigned object would become the attribute. Code that
+        relies on either must not silently lose rows.
+        """
         if rows is self:
-            return
+            return self
         store, table = self._parts
+        successor: Table[K, V] = Table()
         if isinstance(rows, Table):
             if rows._initial is not None:
-                rows = rows._initial
-            elif rows._parts[0] is store:  # in `a, b = b, a`, the second table would get its own rows back
+                successor, rows = rows, rows._initial
+            elif rows._parts[0] is store:
                 raise TypeError(
                     f"{table.type.place} cannot become another table: assign dict(...), or use update"
                 )
-        if not isinstance(rows, Mapping):
-            raise TypeError(f"{table.type.place} is a table: assign a mapping, not a {type(rows).__name__}")
+        if not isinstance(rows, Mapping) or hasattr(rows, "__missing__"):
+            raise TypeError(
+                f"{table.type.place} is a table, and cannot act as a {type(rows).__name__}: assign Table() or a dict, "
+                "and use `get` or `setdefault` for missing keys"
+            )
         self.clear()
         self.update(rows.items())
+        if store.is_in_call() and not isinstance(rows, Table):
+            store.transaction.checks += (partial(_check_unchanged, table.type.place, rows, dict(rows)),)
+        successor._initial, successor._parts = None, vars(self).pop("_parts")
+        return successor
 
     def _keys(self, *, reverse: bool) -> Iterator[K]:
         unpack = self._parts[1].type.keys.unpack
         return (unpack(key) for key, _ in self._scan(FIRST, END, reverse=reverse))
 
     def _scan(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
-        store, table = self._parts
-        return scan(lambda: store.transaction, table, start, stop, reverse=reverse)
+        return scan(lambda: self._parts[0].transaction, self._parts[1], start, stop, reverse=reverse)
+
+
+def _check_unchanged(place: str, assigned: Mapping[Any, Any], copied: dict[Any, Any]) -> None:
+    if dict(assigned) != copied:
+        raise TypeError(
+            f"{place} has only a copy of the dict that was assigned to it, and that dict has changed since: change the "
+            "attribute instead"
+        )
 
 
 class _Keys(KeysView[K]):

@@ -98,11 +98,13 @@ class Transaction:
       replica only.
     """
 
-    __slots__ = ("_estimate", "_max_held", "_room", "_tables", "attributes", "mode", "predecessor")
+    __slots__ = ("_estimate", "_max_held", "_room", "_tables", "attributes", "checks", "mode", "predecessor")
 
     def __init__(self, mode: Mode) -> None:
         self.mode = mode
         self.attributes: dict[str, Any] = {}
+        self.checks: tuple[Callable[[], None], ...] = ()
+        """Functions that may raise TypeError before anything is stored."""
         self.predecessor: Transaction | None = None
         """The transaction on the old state of a migration, whose rows may share objects with the new rows."""
         self._tables: dict[StoredTable, _OpenTable] = {}
@@ -167,6 +169,8 @@ class Transaction:
 
     def store_rows(self) -> None:
         """Store the changed rows, or raise TypeError or `TableLimitExceeded` before storing any."""
+        for check in self.checks:
+            check()
         changes: list[tuple[Rows, list[tuple[bytes, bytes | None]]]] = []
         size = 0
         for table, opened in self._tables.items():

@@ -66,8 +66,10 @@ class ValueCodec:
                 return stored
             if (again := self.encode(restored := self.decode(data))) == data:
                 return data
-            # Decoding may normalize a value without changing it, as from 1 to 1.0.
-            if (restored == value or _is_same_data(data, again)) and self.encode(self.decode(again)) == again:
+            # Decoding may normalize a value without changing it, as from 1 to 1.0. But `==` may ignore a field that a
+            # hook has overwritten.
+            is_equal = not self.runs_user_code and restored == value
+            if (is_equal or _is_same_data(data, again)) and self.encode(self.decode(again)) == again:
                 return again
         except NO_ENCODING as error:
             raise TypeError(f"{self.place} cannot hold {value!r:.200}: {error}") from None

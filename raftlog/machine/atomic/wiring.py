@@ -102,7 +102,7 @@ class _TableAttribute(_Attribute):
         return machine._raftlog_store and machine.__dict__[self._name]
 
     def __set__(self, machine: Any, value: object) -> None:
-        self.__get__(machine, type(machine))._replace(value)
+        vars(machine)[self._name] = self.__get__(machine, type(machine))._replace(value)
 
 
 def _add_descriptors(cls: type, state: AtomicState) -> None:

@@ -79,3 +79,15 @@ def test_a_lookup_finds_what_a_dict_finds():
         assert table.get(key) == numbers.get(key) == model.get(key)
     with pytest.raises(TypeError, match="not '300'"):
         numbers["300"] = ""
+
+
+@pytest.mark.parametrize("stored, other", list(itertools.permutations((NOON, NOON.replace(tzinfo=None)))))
+def test_a_range_does_not_compare_naive_and_aware_datetimes(stored, other):
+    for kind, key, bound in (
+        (dt.datetime, stored, other),
+        (tuple[str, dt.datetime], ("a", stored), ("a", other)),
+    ):
+        table = Table[kind, int]({key: 1})
+        assert list(table.range(key)) == [(key, 1)]
+        with pytest.raises(TypeError, match="time zone"):
+            table.range(bound)

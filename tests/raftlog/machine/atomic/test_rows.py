@@ -123,3 +123,8 @@ def test_files_last_only_as_long_as_they_are_needed(tmp_path):
     file.close()
     assert not list(tmp_path.iterdir())
     assert len(flat(view.batches())) == 6
+
+
+def test_a_deleted_folder_is_created_again(tmp_path):
+    file, _ = new_rows(tmp_path / "scratch", CONTENT)
+    assert file.path.is_file()

@@ -4,6 +4,7 @@ import copy
 import itertools
 import random
 import weakref
+from collections import Counter
 from dataclasses import dataclass, field
 
 import pytest
@@ -143,3 +144,31 @@ def test_a_limit_is_a_typed_error_that_changes_nothing(part, arguments, monkeypa
     assert shop.files == {}
     shop.upload("k" * 4095, 2900, 1)
     assert len(shop.files) == 1
+
+
+class Batches(Machine):
+    pending: Table[int, int]
+
+    @command
+    def assign(self, way: str) -> list[int]:
+        match way:
+            case "swap":
+                batch, self.pending = self.pending, Table()
+            case "iterator":
+                batch, self.pending = iter(self.pending), {}
+            case "counter":
+                batch = self.pending = Counter()
+            case _:
+                batch = self.pending = {} if way == "dict" else Table()
+                batch[2] = 2
+        return list(batch)
+
+
+@pytest.mark.parametrize("way", ["swap", "iterator", "counter", "dict"])
+def test_an_assignment_that_would_differ_from_a_dicts_fails(way):
+    machine = Batches()
+    machine.pending[1] = 1
+    with pytest.raises(TypeError, match=r"copy|Counter"):
+        machine.assign(way)
+    assert machine.pending == {1: 1}
+    assert machine.assign("table") == list(machine.pending) == [2]

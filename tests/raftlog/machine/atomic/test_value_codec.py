@@ -3,7 +3,7 @@
 import datetime as dt
 import ipaddress
 from collections import OrderedDict
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import PurePosixPath
 from random import Random
@@ -181,3 +181,16 @@ def test_each_type_survives_as_a_row_and_as_an_attribute(hint, values):
 def test_a_generated_type_survives_as_a_row_and_as_an_attribute(seed):
     hint, make = Types(seed).any(3)
     check_in_a_class(hint, make(Random(seed)))
+
+
+def test_a_hook_may_not_overwrite_a_field_that_equality_ignores():
+    @dataclass
+    class Ticket:
+        state: str = field(init=False, compare=False)
+
+        def __post_init__(self):
+            self.state = "new"
+
+    (ticket := Ticket()).state = "paid"
+    with pytest.raises(TypeError, match="__post_init__"):
+        ValueCodec("rows", Ticket).to_store(ticket)
