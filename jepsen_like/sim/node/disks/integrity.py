@@ -164,6 +164,10 @@ class DiskIntegrity:
         """The groups that recovered with missing entries, as reported to their checkers."""
         self._damaged_files: frozenset[str] = frozenset()
         """Damaged files that a node may still read."""
+        self._stored: Sequence[StoredSnapshot] = ()
+        """The durable snapshots, as of the last time that a node ran."""
+        self._lost_children: dict[GroupId, EntryId] = {}
+        """The seal of each child whose first snapshot was damaged before this host had created the child."""
         self._snapshots: SnapshotWatch | None = None
         """The snapshot watch, or None while no node runs."""
         self._seen_snapshot_ids: set[int] = set()
@@ -250,6 +254,12 @@ class DiskIntegrity:
         """Record that the disk was damaged while its node was down. `files` lists damaged snapshot files."""
         self.damaged = self.damaged_now = True
         self._damaged_files = frozenset(files)
+        self._lost_children = {
+            manifest.group: manifest.meta.last
+            for manifest in (stored.manifest for stored in self._stored)
+            if self._is_future_child(manifest.group)
+            and self._damaged_files & {manifest.name, *manifest.part_names}
+        }
 
     def recovered(self, content: DiskContent) -> None:
         """Check what a starting node recovered against the expected content, then expect the recovered content."""
@@ -298,6 +308,9 @@ class DiskIntegrity:
         newest = {stored.manifest.group: stored.snapshot for stored in snapshots}
         for group, expected in self.groups.items():
             expected.set_snapshot(newest.get(group))
+        self._stored = snapshots
+        if self._lost_children:
+            self._check_repaired()
 
     def _is_future_child(self, id: GroupId) -> bool:
         """Return whether a group's snapshots may be from a withdrawn attempt. `opened` checks those that remain."""
@@ -331,17 +344,36 @@ class DiskIntegrity:
         self._check_repaired()
 
     def _check_repaired(self) -> None:
-        """Mark the disk as repaired once all lost entries are back and no damaged file remains."""
+        """Mark the disk as repaired once all lost entries and children are back, and no damaged file remains."""
         if not self.damaged or self.damaged_now or self._damaged_files & self._platter().names.keys():
             return
         if any(expected.durable.impaired for expected in self.groups.values()):
             return
+        if any(self._owes_child(child, seal) for child, seal in self._lost_children.items()):
+            return
+        self._lost_children = {}
         self.damaged = False
         if self._damaged_files:
             self._context.trace.count("event/snapshot-replaced")
         self._damaged_files = frozenset()
         self._context.disk_budget.mark_repaired(self._name)
         self._context.trace.note(self._name, "heal", "has again all it ever promised")
+
+    def _owes_child(self, child: GroupId, seal: EntryId) -> bool:
+        """Return whether a split may count this disk among the majority with a child's state, which the disk lacks.
+
+        The node cannot report that loss, because its log has no record of the child.
+        """
+        if any(each.manifest.group == child and each.manifest.meta.last >= seal for each in self._stored):
+            return False
+        listed = self._context.listed
+        if listed.find(child) is not None:
+            return listed.topology.birth_of(child) == seal and listed.is_on(child, self._id)
+        return any(
+            child in split.children_of(split.next_parent).values()
+            for split in listed.splits
+            if split.attempt is not None and split.next_parent is not None
+        )
 
     def node_ended(self) -> None:
         """Stop watching snapshots. The next start checks whatever happens to the disk in between."""
