@@ -94,6 +94,8 @@ class Result(msgspec.Struct, frozen=True):
 class Subject:
     """The nodes of one checkout that run `Rows`."""
 
+    flags: Sequence[str] = ()
+
     def __init__(
         self, directory: pathlib.Path, checkout: pathlib.Path, source: Callable[..., str], count: int = 3
     ) -> None:
@@ -104,7 +106,7 @@ class Subject:
         self._put = self.machine.put
         self.nodes = RaftlogNodes(
             directory,
-            flags=("--machine", "rows:Rows"),
+            flags=("--machine", "rows:Rows", *self.flags),
             count=count,
             source=checkout,
             working_directory=directory,

@@ -5,6 +5,7 @@ import pathlib
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from statistics import median
 
 import click
 import msgspec
@@ -53,11 +54,12 @@ async def measure(store: Store, entries: int, bar: ProgressBar) -> Result:
         began = time.monotonic()
         yield current.figures
         current.seconds, current.peak_mib = time.monotonic() - began, store.pop_peak()
+        click.echo(msgspec.json.encode(current), err=True)  # a later step may fail
 
     for start, size in (0, entries // 10), (entries // 10, entries):
         with step(f"fill to {size:,} rows") as figures:
             await store.fill(size, start)
-            figures["lone call, ms"] = await store.time_lone_calls(size)
+            figures["lone call, ms"] = median([await store.time_lone_calls(size) for _ in range(5)])
             figures["batched update, processor µs"] = await store.time_batches(size)
     async with Client(nodes.addresses, deadline=PATIENCE) as client, Operator() as operator:
 

@@ -82,6 +82,9 @@ class Figure(msgspec.Struct, frozen=True):
 class Store(Subject):
     """Nodes that keep their rows in a `container`. Each update is checked against the expected amount."""
 
+    flags = ("--keep-entries", "0")
+    """A few entries write all rows here. With the default, a new node would replay them instead of a snapshot."""
+
     def __init__(self, directory: pathlib.Path, container: str, count: int) -> None:
         super().__init__(directory, HERE, partial(_MODULE.format, container=container), count)
         self.amounts = Counter[int]()
