@@ -20,7 +20,7 @@ _STORING: Final = ("Store._store", "_reject_new_attributes", "Table.__setitem__"
 
 def is_atomic(machine: StateMachine) -> bool:
     """Return whether a command that raises changes nothing, because of `atomic=True` or a `Table`."""
-    return isinstance(machine, Machine) and machine._is_atomic
+    return isinstance(machine, Machine) and machine._raftlog_atomic
 
 
 def atomic_advice(machine: StateMachine) -> str:

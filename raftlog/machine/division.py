@@ -73,7 +73,7 @@ def table_names(machine: type[StateMachine]) -> tuple[str, ...]:
 
 def is_atomic(machine: type[StateMachine]) -> bool:
     """Return whether a class keeps its attributes as bytes between calls."""
-    return bool(getattr(unwrapped_class(machine), "_is_atomic", False))
+    return bool(getattr(unwrapped_class(machine), "_raftlog_atomic", False))
 
 
 def stored_state(machine: StateMachine) -> "StoredState | None":

@@ -167,7 +167,7 @@ class Machine(StateMachine):
     """The serializer of the annotated attributes, from the nearest class that does not serialize its state itself."""
     _saving_bases: ClassVar[tuple[type, ...]] = ()
     """The base classes whose own `capture`, `write` and `restore` this class inherits."""
-    _is_atomic: ClassVar[bool] = False
+    _raftlog_atomic: ClassVar[bool] = False
     _composed: ClassVar[bool]
     """Set on a class whose snapshot methods were generated from those of its base classes."""
 
@@ -195,10 +195,10 @@ class Machine(StateMachine):
         def has_native_calls() -> bool:
             return all(each.call.is_native and each.call.has_native_result for each in methods.values())
 
-        if atomic or cls._is_atomic or _has_tables(cls):
+        if atomic or cls._raftlog_atomic or _has_tables(cls):
             from raftlog.machine.atomic.wiring import make_atomic
 
-            cls._is_atomic = True
+            cls._raftlog_atomic = True
             cls._state = cls._attributes = make_atomic(cls, Machine, _state_hints(cls), methods.values())
         else:
             cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)

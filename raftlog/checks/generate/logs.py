@@ -101,7 +101,7 @@ class Coverage(msgspec.Struct):
         commands = [method for method in machine_methods(machine).values() if not method.call.is_query]
         never_succeeded = [method.call.where for method in commands if method.name not in self.answered]
         errors = {error.__name__ for method in commands for error in method.errors}
-        if machine._is_atomic:
+        if machine._raftlog_atomic:
             errors.discard("TableLimitExceeded")  # raftlog declares it
         never_raised = sorted(errors - self.raised.keys())
         return [

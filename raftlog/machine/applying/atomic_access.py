@@ -16,7 +16,7 @@ M = TypeVar("M")
 def find_store(machine: StateMachine) -> "Store | None":
     """Return the store of an atomic state machine, which a test may have wrapped."""
     inner: Any = unwrapped_machine(machine)
-    return inner._raftlog_store if getattr(type(inner), "_is_atomic", False) else None
+    return inner._raftlog_store if getattr(type(inner), "_raftlog_atomic", False) else None
 
 
 def for_other_threads(machine: M) -> M:
@@ -25,7 +25,7 @@ def for_other_threads(machine: M) -> M:
     Reading an atomic instance would join the running transaction, which could then store an outdated value.
     """
     atomic: Any = machine
-    if getattr(type(machine), "_is_atomic", False):
+    if getattr(type(machine), "_raftlog_atomic", False):
         machine = atomic._detached_copy()
     return machine
 

@@ -416,7 +416,7 @@ class CommandRunner:
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error
         self.may_have_diverged |= may_be_local(error)
-        is_atomic = getattr(unwrapped_class(type(self.machine)), "_is_atomic", False)
+        is_atomic = getattr(unwrapped_class(type(self.machine)), "_raftlog_atomic", False)
         self._on_fault(
             FaultReport(self.context.index, ordinal, self.method_of(command), error, is_rolled_back=is_atomic)
         )
