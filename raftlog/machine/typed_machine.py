@@ -368,7 +368,7 @@ class Machine(StateMachine):
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         """Restore the annotated attributes. Attributes that the snapshot lacks keep their initial values."""
         has_tables, chunks = detect_tables(chunks)
-        if has_tables and not self._is_atomic:
+        if has_tables and not self._raftlog_atomic:
             from raftlog.machine.atomic.state import with_tables_as_dicts
 
             chunks = with_tables_as_dicts(chunks, self._attributes.saved_types)
