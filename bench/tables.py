@@ -6,6 +6,7 @@ import random
 import statistics
 import time
 from collections import Counter
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import partial
 
@@ -82,7 +83,7 @@ class Figure(msgspec.Struct, frozen=True):
 class Store(Subject):
     """Nodes that keep their rows in a `container`. Each update is checked against the expected amount."""
 
-    flags = ("--keep-entries", "0")
+    flags: Sequence[str] = ("--keep-entries", "0")
     """A few entries write all rows here. With the default, a new node would replay them instead of a snapshot."""
 
     def __init__(self, directory: pathlib.Path, container: str, count: int) -> None:
