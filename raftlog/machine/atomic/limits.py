@@ -23,12 +23,11 @@ class TableLimitExceeded(MachineError):
     limit: int
 
     def __str__(self) -> str:
-        subject, remedy = {
-            "key": (f"a key of {self.table} has", "use a hash of it as the key"),
-            "row": (f"a row of {self.table} has", "spread it over several rows"),
-            "changes": (
-                f"one command's changes to {self.table} and any other tables have at least",
-                "change fewer rows, and continue in a timer or in another command",
-            ),
-        }[self.part]
+        if self.part == "key":
+            subject, remedy = f"a key of {self.table} has", "use a hash of it as the key"
+        elif self.part == "row":
+            subject, remedy = f"a row of {self.table} has", "spread it over several rows"
+        else:
+            subject = f"one command's changes to {self.table} and any other tables have at least"
+            remedy = "change fewer rows, and continue in a timer or in another command"
         return f"{subject} {self.size:,} bytes, and the limit is {self.limit:,}: {remedy}"
