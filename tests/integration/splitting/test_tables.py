@@ -18,6 +18,7 @@ from raftlog.machine.atomic import rows
 from raftlog.machine.saving import database_file
 from raftlog.node.splitting import state_copier
 from raftlog.testing.server import SimPorts
+from raftlog.util.fork_safety import fork_without_clients
 from tests.integration.splitting.test_tools import operator_of
 from tests.integration.splitting.test_trials import findings, warnings_of
 from tests.support.cluster import client_of, cluster_test, leader_of
@@ -152,7 +153,7 @@ async def test_rows_count_for_time_and_disk_even_if_the_log_is_small(world):
 @cluster_test(machine=AtomicBank, nodes=1)
 async def test_an_atomic_class_without_tables_is_divided_in_forks(world):
     def begin(work, urgent):
-        with tempfile.TemporaryFile(buffering=0) as file:
+        with tempfile.TemporaryFile(buffering=0) as file, fork_without_clients():
             if not (child := os.fork()):
                 try:
                     file.write(work())
