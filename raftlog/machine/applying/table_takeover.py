@@ -6,7 +6,7 @@ import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import IO, Final, Protocol
+from typing import IO, Any, Final, Protocol, get_args
 
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
@@ -28,6 +28,8 @@ class RowChecks(Protocol):
     """Raises if a converted row has lost something."""
 
     def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None: ...
+
+    def check_defaults(self, annotation: Any, old: bytes) -> None: ...
 
     def check_key(self, place: str, old: bytes, new: bytes) -> None: ...
 
@@ -58,9 +60,11 @@ class TableTakeover:
         assert machine._state is not None, f"{name} is a table"
         store.store_standing()
         place, table, hint = f"{machine.name}.{name}", store.tables[name], machine._state.saved_types[name]
+        _, row_hint = get_args(hint)
 
         def convert(packed: bytes, old: bytes) -> bytes:
             key, value, new = convert_row(table.type, packed, old)
+            checks.check_defaults(row_hint, old)
             checks.check_row(place, key, value, old, new)
             return new
 

@@ -5,7 +5,7 @@ checks only the rows of dicts, lists and tables whose bytes have changed. Tables
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
 
@@ -16,14 +16,14 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable
-from raftlog.machine.applying.stored_names import MovedNames
+from raftlog.machine.applying.stored_names import ChangedDefaults, MovedNames
 from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.strategy import detect_tables
+from raftlog.machine.saving.strategy import detect_composed, detect_tables
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader, write_stream
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
@@ -92,6 +92,7 @@ class Takeover:
         self._writer: tuple[int, StoredNames] | None = None
         """The class version and the names of the code that has written the remembered rows."""
         self._moved: MovedNames | None = None
+        self._defaults: ChangedDefaults | None = None
         self._dropped: dict[str, None] = {}
         self._affected: set[str] = set()
         self._table = ""
@@ -121,11 +122,15 @@ class Takeover:
         if writer != self._writer:
             self._writer, self._rows, self._tables = writer, {}, None
             self._moved = MovedNames(names, applier.class_versions.newest) if names else None
+            self._defaults = ChangedDefaults(names, applier.class_versions.newest) if names else None
         saving = unwrapped_class(applier.class_versions.class_at(version))._state
         with ExitStack() as on_failure:
             on_failure.callback(setattr, self, "_tables", None)
             if saving is not None and saving.by_name:
                 state = self._restore_by_name(pieces, saving, on_failure, is_rehearsal=is_rehearsal)
+            elif saving is not None and self._defaults:
+                state = self._rebuild(pieces := list(pieces), on_failure)
+                applier.run_isolated(self._check_composed_defaults, pieces, saving)
             else:  # only the class knows what its bytes mean
                 state = self._rebuild(pieces, on_failure)
             applier.run_isolated(self._check_meaning, state)
@@ -137,6 +142,18 @@ class Takeover:
         on_failure.callback(discard_machine, state.machine)
         return state
 
+    def _check_composed_defaults(self, pieces: Iterable[bytes | SharedFile], saving: ClassState) -> None:
+        """Check the attributes that a class adds to base classes which save themselves."""
+        reader = StreamReader(pieces)
+        extension = reader.head().extension
+        for _ in reader.parts():  # the built-in tables
+            pass
+        is_composed, chunks = detect_composed(reader.parts())
+        if content := extension or (b"".join(chunks) if is_composed else b""):
+            for name, old in _attributes_in(content).items():
+                if name in saving.saved_types:
+                    self.check_defaults(saving.saved_types[name], old)
+
     def _check_meaning(self, state: RestoredState) -> None:
         """Check that the class decodes pending timers and unhandled events, and reads no name as another."""
         machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
@@ -145,13 +162,19 @@ class Takeover:
             if problem := machine.check(timer.call):
                 self._lose(f"a pending timer would fail: {problem}")
             elif isinstance(machine, Machine):
-                with suppress(*USER_ERRORS):  # it lacks arguments whose defaults are added later
-                    values.append(machine._commands.decode(timer.call))
+                try:
+                    values.append(call := machine._commands.decode(timer.call))
+                except USER_ERRORS:  # the call lacks arguments whose defaults are added later
+                    continue
+                self.check_defaults(type(call), timer.call)
         for name, handler in handlers_of(newest).items():
             decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
             for event in queue.events if (queue := state.tables.outbox.queues.get(name)) else ():
+                if event.kind not in decoders:
+                    continue
+                self.check_defaults(handler.kinds[event.kind], event.body)
                 try:
-                    values += [decoders[event.kind](event.body)] if event.kind in decoders else []
+                    values.append(decoders[event.kind](event.body))
                 except USER_ERRORS as error:
                     self._lose(
                         f"an unhandled event {event.kind} would never reach {name}: {describe_error(error)}"
@@ -250,6 +273,11 @@ class Takeover:
             self._compare_values(_decode(old), _decode(new), value, f"{place}[...]")
         self._check_names((key, value))
 
+    def check_defaults(self, annotation: Any, old: bytes | msgspec.Raw) -> None:
+        """Check that no object in the other code's bytes lacks a field whose default has changed."""
+        if self._defaults and (problem := self._defaults.find(annotation, old)):
+            self._lose(f"a stored {problem}")
+
     def check_key(self, place: str, old: bytes, new: bytes) -> None:
         """Check a key of a dict that the table at `place` encodes differently."""
         if _decode(old) != _decode(new):
@@ -316,7 +344,9 @@ class Takeover:
             path = f"{machine.name}.{name}"
             if name not in new:
                 self._drop(path)
-            elif before != new[name]:
+                continue
+            self.check_defaults(machine._state.saved_types[name], before)
+            if before != new[name]:
                 self._compare_values(_decode(before), _decode(new[name]), getattr(machine, name, None), path)
 
     def _compare_values(self, old: Any, new: Any, value: object, path: str) -> None:

@@ -1,7 +1,7 @@
 """What a class may and may not do to a state that it takes over from other code."""
 
 from contextlib import nullcontext
-from dataclasses import dataclass, make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from enum import Enum, Flag
 from functools import partial
 from random import Random
@@ -11,13 +11,14 @@ import msgspec
 import pytest
 from pydantic import create_model
 
-from raftlog import Context, Machine, command
+from raftlog import Context, Machine, Table, command
 from raftlog.core.deployment import Switch, encode_record
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.stored_names import stored_names
 from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.calls import encode_call
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from statemachines.kv import KeyValue
 from tests.support.codes import code_named
 from tests.support.logs import Log, sessionless
 
@@ -68,6 +69,12 @@ def old() -> Applier:
     applier = Applier(rows_of(Row))
     applier.machine.rows["a"] = Row("tea", 9)
     applier.machine.log += [2, 1, 2]
+    return applier
+
+
+def deployed(machine: type[Machine], log: Log) -> Applier:
+    applier = Applier(machine, code=code_named("Old"))
+    applier.apply(log.no_op(encode_record(Switch(None, (), applier.code, stored_names(machine)))))
     return applier
 
 
@@ -136,8 +143,7 @@ def test_an_unreadable_attribute_is_named(old):
     ids=["a new first member", "only unused members move", "a rename", "flags", "reordered fields"],
 )
 def test_a_value_must_keep_its_name(before, after, stored, problem):
-    old = Applier(rows_of(before), code=code_named("Old"))
-    old.apply(Log().no_op(encode_record(Switch(None, (), old.code, stored_names(rows_of(before))))))
+    old = deployed(rows_of(before), Log())
     old.machine.rows["a"] = stored(before)
     with pytest.raises(StateLost, match=problem) if problem else nullcontext():
         assert len(take_over(old, rows_of(after)).state.machine.rows) == 1
@@ -147,12 +153,74 @@ def test_a_value_must_keep_its_name(before, after, stored, problem):
 @pytest.mark.parametrize("stored", [{}, {"rate": 3}])
 def test_a_changed_default_does_not_change_an_object(define, stored):
     before, after = (define("Loan", [("rate", int, default)]) for default in (1, 2))
-    old = Applier(rows_of(before), code=code_named("Old"))
-    old.apply(Log().no_op(encode_record(Switch(None, (), old.code, stored_names(rows_of(before))))))
+    old = deployed(rows_of(before), Log())
     old.machine.rows["a"] = loan = msgspec.msgpack.decode(msgspec.msgpack.encode(stored), type=before)
     is_stored = b"rate" in msgspec.msgpack.encode(loan)
     with nullcontext() if is_stored else pytest.raises(StateLost, match=r"Loan\.rate would change"):
         assert take_over(old, rows_of(after)).state.machine.rows["a"].rate == loan.rate
+
+
+def loan(default: object, *fields: tuple, **options: bool) -> type:
+    return make_dataclass("Loan", [("rate", int, default), *fields], **options)
+
+
+def bank(row: object, mapping: type = dict, base: type = Machine, **options: bool) -> type[Machine]:
+    def initialise(self) -> None:
+        base.__init__(self)
+        self.rows = {}
+
+    return type(
+        "Bank", (base,), {"__annotations__": {"rows": mapping[str, row]}, "__init__": initialise}, **options
+    )
+
+
+OTHER_CHANGES = {
+    "atomic": lambda rate: bank(loan(rate), atomic=True),
+    "table": lambda rate: bank(loan(rate), Table),
+    "slots": lambda rate: bank(loan(rate, slots=True)),
+    "factory": lambda rate: bank(loan(field(default_factory=lambda: rate))),
+    "set field": lambda rate: bank(loan(rate, ("tags", frozenset[str], frozenset()))),
+    "union": lambda rate: bank(loan(rate) | str | None),
+    "model": lambda rate: bank(create_model("Loan", rate=(int, rate))),
+    "none, in a subclass of KeyValue": lambda rate: bank(loan(rate), base=KeyValue),
+}
+
+
+@pytest.mark.parametrize("after", OTHER_CHANGES.values(), ids=OTHER_CHANGES)
+def test_no_other_change_hides_a_changed_default(after):
+    old = deployed(bank(before := loan(1), base=after(1).__base__), Log())
+    old.machine.rows["a"] = object.__new__(before)  # older than its field
+    assert take_over(old, after(1)).state.machine.rows["a"].rate == 1
+    with pytest.raises(StateLost, match=r"Loan\.rate would change"):
+        take_over(old, after(2))
+    old.machine.rows["a"].rate = 1
+    assert take_over(old, after(2)).state.machine.rows["a"].rate == 1
+
+
+@pytest.mark.parametrize("mapping", [dict, Table])
+def test_a_row_of_a_table_keeps_its_omitted_default(mapping):
+    before = msgspec.defstruct("Loan", [("rate", int, 1)], omit_defaults=True)
+    old = deployed(bank(before, Table), Log())
+    old.machine.rows["a"] = before()
+    with pytest.raises(StateLost, match=r"Loan\.rate would change"):
+        take_over(old, bank(loan(2, slots=True), mapping))
+
+
+def test_an_argument_of_a_pending_timer_keeps_its_omitted_default():
+    def lender(rate: int) -> type[Machine]:
+        kind = msgspec.defstruct("Loan", [("rate", int, rate)], omit_defaults=True)
+
+        class Bank(Machine):
+            @command
+            def lend(self, context: Context, loan: kind | None) -> None:
+                context.call_after(10**9, self.lend, kind())
+
+        return Bank
+
+    old = deployed(before := lender(1), log := Log())
+    old.apply(log.entry(sessionless(encode_call(before.lend, None))))
+    with pytest.raises(StateLost, match=r"Loan\.rate would change"):
+        take_over(old, lender(2))
 
 
 def test_the_parameters_of_a_pending_timer_must_keep_their_order():
