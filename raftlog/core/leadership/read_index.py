@@ -1,4 +1,4 @@
-"""Linearizable reads without a log entry: the leader's ReadIndex protocol and its lease (thesis 6.4).
+"""Linearizable reads without a log entry: the leader's ReadIndex protocol (thesis 6.4), its lease, and witnesses.
 
 **Why the lease is safe** (thesis 6.4.1). Suppose that another leader were elected during the lease. Its quorum
 shares a voter with the quorum that acknowledged our heartbeats. This holds across membership changes too:
@@ -24,6 +24,24 @@ The argument depends on the following:
   in term 0, which has promised nothing.
 - Settings may differ between nodes. The heartbeat carries the span, and both leader and receiver cap it at 2 s.
 - New voters have promised as learners, or count as not having responded. A joint membership needs both majorities.
+
+**Why a witnessed read is safe** (`raftlog.core.witnesses`). After the call has begun, and in any order, the leader of
+term T takes its commit index, and each witness reports term T. An entry of term T is committed, so that index covers
+everything that was committed in T or earlier when the call began. Suppose that later leaders had been elected by then,
+and take the lowest of their terms. That leader's log was a prefix of ours that includes all that we ever commit, so its
+membership was our newest, which is committed. Its majority therefore shares a voter with ours, and that voter had made
+a later term durable before the call began. But terms never decrease, so the voter cannot have reported T afterwards.
+
+The argument needs no clock, and depends on the following:
+
+- Each probe is sent after its reads have begun. An earlier probe proves nothing, however late its response arrives.
+- The leader counts distinct voters of its own membership, and accepts no witnesses while that membership is joint or
+  uncommitted. A client's outdated choice can therefore cost a heartbeat round, but is never unsafe.
+- A witness confirms only a leader that it has heard from since its start, and whose heartbeat it would acknowledge. So
+  the rules that keep a wiped node or a new replica from counting for its predecessor apply here too.
+- A node that has lost entries, is removed, or is a new replica below its floor confirms nothing.
+- Transfers and lost connections only shorten promises, on which nothing here depends.
+- A split's children start after the parent has committed its seal. The index then covers the seal, which rejects reads.
 """
 
 from collections import deque
@@ -37,6 +55,7 @@ from raftlog.core.message import ReadIndexResponse
 from raftlog.core.ready import ReadRefused, ReadReleased
 from raftlog.core.state import State
 from raftlog.core.versions import FAILS_OVER_FAST
+from raftlog.core.witnesses import Witnesses
 
 LEASE_USE_TIMEOUTS = 10
 """The election timeouts after a lease read during which the leader keeps asking for promises."""
@@ -104,6 +123,26 @@ class ReadIndex:
 
     def _promised_at(self, node: NodeId) -> Micros:
         return self._state.now if node == self._state.node else self._progress[node].promised_at
+
+    def offer_witnesses(self) -> Witnesses | None:
+        """Return the voters from which a client may choose its witnesses, or None if witnesses cannot help now."""
+        state = self._state
+        others = tuple(voter for voter in state.membership.voters if voter != state.node)
+        return Witnesses(state.term, state.node, others) if others and self._accepts_witnesses else None
+
+    def witnessed_index(self, witnesses: Witnesses) -> Index | None:
+        """Return the read index that holds if all `witnesses` confirm, or None if they would prove nothing."""
+        state = self._state
+        if (witnesses.term, witnesses.leader) != (state.term, state.node) or not self._accepts_witnesses:
+            return None
+        confirming = {state.node, *witnesses.nodes}
+        return state.committed if state.membership.quorum.agrees(confirming.__contains__) else None
+
+    @property
+    def _accepts_witnesses(self) -> bool:
+        newest = self._state.memberships[-1]
+        is_changing = newest.membership.joint or newest.index > self._state.committed
+        return self._term_committed() and not is_changing
 
     def add(self, request: ReadRequest, *, lease: bool) -> None:
         """Release a new read at once if `lease` is set and the lease is valid, or else queue it for the next round."""

@@ -33,6 +33,7 @@ from raftlog.core.state import State
 from raftlog.core.state.fence_transitions import accept_verdict, fence_state, unfence
 from raftlog.core.state.snapshot_install import wanted_snapshot
 from raftlog.core.versions import Versions
+from raftlog.core.witnesses import Confirmation
 
 DEFERRED_CAMPAIGNS = 2
 """The election timeouts that a node with a full or slow disk, or a restoring state, waits before it campaigns."""
@@ -171,6 +172,12 @@ class Follower(Role):
             self._acknowledge()
         self._heal()
         return None
+
+    def confirmation(self) -> Confirmation | None:
+        state = self.state
+        if self.leader is None or state.removed or not state.log_intact or state.log.last < state.floor:
+            return None
+        return Confirmation(state.group, state.node, state.term, self.leader)
 
     def read_index(self, id: RequestId, *, lease: bool) -> None:
         """Ask the leader for the read index, or reject the read if no leader is known."""

@@ -58,6 +58,7 @@ from raftlog.core.state import State
 from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fence_transitions import fence_state
 from raftlog.core.status import ClockOffset, PeerStatus, StatesCompared
+from raftlog.core.witnesses import Witnesses
 
 MAX_COALESCED_HEARTBEATS = 7
 """The max number of coalesced heartbeats in a row. The full heartbeat that follows runs the leader's periodic work."""
@@ -724,6 +725,12 @@ class Leader(Role):
     def read_index(self, id: RequestId, *, lease: bool) -> None:
         """Release a local read at once under the lease if `lease` allows that, otherwise after a heartbeat round."""
         self._read_index.add(ReadRequest(self.state.node, id), lease=lease)
+
+    def offer_witnesses(self) -> Witnesses | None:
+        return self._read_index.offer_witnesses()
+
+    def witnessed_index(self, witnesses: Witnesses) -> Index | None:
+        return self._read_index.witnessed_index(witnesses)
 
     @property
     def is_round_revocable(self) -> bool:

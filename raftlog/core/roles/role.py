@@ -21,6 +21,7 @@ from raftlog.core.ready import (
 )
 from raftlog.core.state import State
 from raftlog.core.status import ClockOffset, PeerStatus, StatesCompared, Status
+from raftlog.core.witnesses import Confirmation, Witnesses
 
 
 class Follow(msgspec.Struct, frozen=True):
@@ -145,6 +146,18 @@ class Role:
     def read_index(self, id: RequestId, *, lease: bool) -> None:
         """Obtain the read index for a linearizable read, or reject the read. The result goes to the outbox."""
         self.state.outbox.reads.append(ReadRefused(id, self.leader))
+
+    def offer_witnesses(self) -> Witnesses | None:
+        """Return the voters from which a client may choose its witnesses; None unless this node leads."""
+        return None
+
+    def witnessed_index(self, witnesses: Witnesses) -> Index | None:
+        """Return the index for a newly arrived read whose client probes `witnesses`, or None to use `read_index`."""
+        return None
+
+    def confirmation(self) -> Confirmation | None:
+        """Return this node's response to a client's probe, or None if the node cannot be a witness now."""
+        return None
 
     def on_entries_loaded(
         self, peer: NodeId, first: Index, entries: tuple[Entry, ...] | Missing
