@@ -215,7 +215,7 @@ def state_chunks(machine: StateMachine) -> list[bytes]:
 
 def encoded_state(machine: StateMachine) -> bytes:
     """Return the whole state, serialized as in a snapshot."""
-    return b"".join(machine.write(machine.capture()))
+    return b"".join(state_chunks(machine))
 
 
 def state_hash(machine: StateMachine) -> int:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from raftlog.machine.division import unwrapped_machine
+from raftlog.machine.division import is_atomic, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ M = TypeVar("M")
 def find_store(machine: StateMachine) -> "Store | None":
     """Return the store of an atomic state machine, which a test may have wrapped."""
     inner: Any = unwrapped_machine(machine)
-    return inner._raftlog_store if getattr(type(inner), "_raftlog_atomic", False) else None
+    return inner._raftlog_store if is_atomic(type(inner)) else None
 
 
 def for_other_threads(machine: M) -> M:

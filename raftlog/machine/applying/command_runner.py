@@ -20,7 +20,7 @@ from raftlog.machine.applying.faults import (
     may_be_local,
     stops_applying,
 )
-from raftlog.machine.division import unwrapped_class
+from raftlog.machine.division import is_atomic
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
@@ -416,9 +416,11 @@ class CommandRunner:
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error
         self.may_have_diverged |= may_be_local(error)
-        is_atomic = getattr(unwrapped_class(type(self.machine)), "_raftlog_atomic", False)
+        rolled_back = is_atomic(type(self.machine))
         self._on_fault(
-            FaultReport(self.context.index, ordinal, self.method_of(command), error, is_rolled_back=is_atomic)
+            FaultReport(
+                self.context.index, ordinal, self.method_of(command), error, is_rolled_back=rolled_back
+            )
         )
         return FAULT
 

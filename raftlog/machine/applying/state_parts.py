@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import xxhash
 
+from raftlog.machine.division import table_names
 from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion, KeepsFiles
 from raftlog.machine.saving.plain_data import Encoded
 from raftlog.machine.serialization import USER_ERRORS
@@ -65,8 +66,7 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
     """Return whether equal states of a class have the same `AttributeDigest` in any process, on any Python."""
     writers = [vars(base)["write"] for base in machine.__mro__ if "write" in vars(base)]
     is_ours = all(getattr(write, "__module__", "").partition(".")[0] in OWN_PACKAGES for write in writers)
-    has_tables = machine._state is not None and bool(machine._state.table_names)
-    if not is_ours or (hasattr(machine, KeepsFiles.use_scratch_folder.__name__) and not has_tables):
+    if not is_ours or (hasattr(machine, KeepsFiles.use_scratch_folder.__name__) and not table_names(machine)):
         return False
     return machine._predecessor is None or has_stable_digest(machine._predecessor)
 

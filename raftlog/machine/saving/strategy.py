@@ -220,16 +220,18 @@ def part_for(name: str, chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 def detect_composed(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
     """Return whether the chunks hold a map of parts, and an iterator over all of the chunks."""
-    chunks = iter(chunks)
-    first = next(chunks, None)
-    return (False, chunks) if first is None else (_is_composed(first), chain((first,), chunks))
+    return _detect(_is_composed, chunks)
 
 
 def detect_tables(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
     """Return whether a class with a `Table` has written the chunks, and an iterator over all of the chunks."""
+    return _detect(lambda first: first.startswith(TABLES_MAGIC), chunks)
+
+
+def _detect(matches: Callable[[bytes], bool], chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
     chunks = iter(chunks)
     first = next(chunks, None)
-    return (False, chunks) if first is None else (first.startswith(TABLES_MAGIC), chain((first,), chunks))
+    return (False, chunks) if first is None else (matches(first), chain((first,), chunks))
 
 
 def _is_composed(first: bytes) -> bool:

@@ -20,6 +20,7 @@ from raftlog.admin.table_sizes import TABLE_SIZES
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
 from raftlog.machine.calls import method_named
+from raftlog.machine.division import table_names
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import decode_arguments
@@ -145,7 +146,7 @@ class MachinePages:
     async def _view(self, request: web.Request) -> web.Response:
         machine, page_request, page = await self._parse_request(request)
         forms = self._forms(machine, page)
-        has_tables = machine.kind._state is not None and bool(machine.kind._state.table_names)
+        has_tables = bool(table_names(machine.kind))
         if (kind := _typed_class(machine)) is None:
             page.line("This state machine takes raw bytes, and has no named methods.")
         elif has_tables and not machine.shards and page.get("table_name"):
