@@ -29,7 +29,7 @@ from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.machine.applying.fingerprint import digest_of, own_fingerprint
 from raftlog.machine.applying.sources import Source, code_of, pin_for_good, sources_of
 from raftlog.machine.state_machine import StateMachine
-from raftlog.util.fsync import sync_file
+from raftlog.util.fsync import sync_file, write_in_steps
 from raftlog.util.stray_files import list_folder
 from raftlog.util.worker import importing_machine
 
@@ -347,12 +347,8 @@ def _write_file(file: Path, content: bytes | Iterable[bytes], mode: int) -> None
     """Create and sync a file with the permissions of the data directory, less the execute bits."""
     descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode & 0o666)
     with open(descriptor, "wb") as target:
-        synced = 0
         for piece in [content] if isinstance(content, bytes) else content:
-            target.write(piece)
-            if target.tell() > synced + _UNSYNCED_BYTES:  # dirty pages would delay the syncs of the Raft log
-                sync_file(descriptor)
-                synced = target.tell()
+            write_in_steps(target, piece, _UNSYNCED_BYTES)
         target.flush()
         sync_file(descriptor)
 

@@ -7,6 +7,7 @@ import errno
 import fcntl
 import os
 from pathlib import Path
+from typing import IO
 
 _UNSUPPORTED = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY)
 """The errors of file systems that do not support `F_FULLFSYNC`, such as network file systems."""
@@ -39,3 +40,14 @@ def sync_path(path: Path) -> None:
         sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+def write_in_steps(file: IO[bytes], data: bytes, step: int) -> None:
+    """Append data, and sync the file whenever its size passes a multiple of `step` bytes.
+
+    Many dirty pages would delay the syncs of the Raft log. The end of the file is not durable yet.
+    """
+    written = file.write(data)
+    if file.tell() % step < written:
+        file.flush()
+        sync_contents(file.fileno())

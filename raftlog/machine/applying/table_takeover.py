@@ -16,7 +16,7 @@ from raftlog.machine.atomic.rows import Batch
 from raftlog.machine.atomic.state import SavedRows, TableHead
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.state_machine import StateMachine
-from raftlog.util.fsync import sync_contents
+from raftlog.util.fsync import write_in_steps
 
 _FRAME: Final = struct.Struct("<IQ")
 _UNSYNCED_BYTES: Final = 4 << 20
@@ -114,19 +114,18 @@ class _Conversions:
     def __init__(self, folder: Path | None) -> None:
         self._file: IO[bytes] = io.BytesIO() if folder is None else tempfile.TemporaryFile(dir=folder)  # noqa: SIM115
         weakref.finalize(self, self._file.close)
-        self._synced = self._max_frame = 0
+        self._max_frame = 0
         self._last_key = b""
         self._rows: dict[bytes, bytes] = {}
 
     def append(self, last_key: bytes, rows: dict[bytes, bytes]) -> None:
-        body, file = _encode((last_key, rows)), self._file
-        file.write(_FRAME.pack(len(body), xxh3_64_intdigest(body)) + body)
+        body = _encode((last_key, rows))
         self._max_frame = max(self._max_frame, len(body))
-        # Dirty pages would delay the syncs of the Raft log.
-        if not isinstance(file, io.BytesIO) and file.tell() > self._synced + _UNSYNCED_BYTES:
-            file.flush()
-            sync_contents(file.fileno())
-            self._synced = file.tell()
+        frame = _FRAME.pack(len(body), xxh3_64_intdigest(body)) + body
+        if isinstance(self._file, io.BytesIO):
+            self._file.write(frame)
+        else:
+            write_in_steps(self._file, frame, _UNSYNCED_BYTES)
 
     def rewind(self) -> None:
         self._file.seek(0)

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from urllib.parse import quote
 
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.util.fsync import sync_contents
+from raftlog.util.fsync import write_in_steps
 
 CHUNK_BYTES = 1 << 20
 """The size of a snapshot chunk in bytes; a multiple of every page size."""
@@ -88,13 +88,8 @@ def new_file(folder: Path) -> Path:
 def fill_file(file: Path, pieces: Iterable[bytes]) -> None:
     """Write chunks to a file, syncing regularly so that dirty pages do not delay later syncs of the Raft log."""
     with file.open("wb") as target:
-        gathered = 0
         for piece in pieces:
-            gathered += target.write(piece)
-            if gathered >= _UNSYNCED_BYTES:
-                target.flush()
-                sync_contents(target.fileno())
-                gathered = 0
+            write_in_steps(target, piece, _UNSYNCED_BYTES)
 
 
 def remove_database(file: Path) -> None:
