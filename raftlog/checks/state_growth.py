@@ -32,7 +32,7 @@ _ARGUMENTS: Final = 3
 _MAX_STEPS: Final = 200_000
 """Lines after which a command is skipped."""
 _TRACED_EVERY: Final = 50
-"""Of an atomic class's later calls, only one in this many has its lines counted: tracing makes a table's scan slow."""
+"""The interval between traced calls of an atomic class, after the first calls. Tracing makes a table's scan slow."""
 _CALL_SECONDS: Final = 1.0
 _TOTAL_SECONDS: Final = 60.0
 

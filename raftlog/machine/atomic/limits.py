@@ -8,7 +8,7 @@ MAX_KEY_BYTES: Final = 4 << 10
 MAX_ROW_BYTES: Final = 16 << 20
 MAX_CHANGED_BYTES: Final = 64 << 20
 ROW_OVERHEAD: Final = 200
-"""What a changed row counts in addition to its key and value, for its objects in memory."""
+"""The bytes that are charged for a changed row's objects in memory, in addition to its key and value."""
 
 
 class TableLimitExceeded(MachineError):

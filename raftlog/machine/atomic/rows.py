@@ -25,7 +25,7 @@ _BATCH_BYTES: Final = 256 << 10
 _SAVED_RECORD_BYTES: Final = 3800
 """The size of the records in a snapshot, which leaves their rows some room to grow."""
 _ROW_BYTES: Final = 24
-"""What a row counts in addition to its key and value."""
+"""The bytes that each row adds to a record's size, in addition to its key and value."""
 _RECENT: Final = 4
 _MASK: Final = (1 << 64) - 1
 
@@ -194,7 +194,7 @@ class Rows:
             self._flush(len(self._changed))
 
     def load_packed(self, batches: Iterable[Packed], totals: Totals) -> None:
-        """Replace all rows by those of a snapshot."""
+        """Replace all rows with the encoded records of a snapshot, without decoding the records."""
         if totals.size + totals.rows * _ROW_BYTES <= BUFFER_BYTES:  # they need no file
             self.load(map(Packed.unpack, batches))
             return

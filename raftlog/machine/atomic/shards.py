@@ -1,4 +1,4 @@
-"""What splits and their checks do with the state of an atomic class, mostly without decoding values."""
+"""Divides and inspects the state of an atomic class for splits and their checks, mostly without decoding values."""
 
 from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing
@@ -15,7 +15,7 @@ _MAX_KEYS: Final = 100
 
 
 class StoredState:
-    """The store of one instance. No call may be running, and the methods raise LocalFailure."""
+    """Divides and inspects an atomic instance's `Store` between calls. The methods raise LocalFailure."""
 
     def __init__(self, machine: object) -> None:
         self.store: Store = getattr(machine, STORE)

@@ -24,7 +24,7 @@ from raftlog.machine.values.type_tree import type_tree
 
 ABSENT: Final[Any] = object()
 SWEEP_BYTES = 2 << 20
-"""The size of the new rows of a call after which it forgets those that it no longer needs."""
+"""The bytes of rows that a call may fetch or assign before a sweep frees the rows that are no longer needed."""
 _FIRST_ESTIMATE: Final = 4 << 10
 
 
@@ -58,11 +58,11 @@ class _Loop(msgspec.Struct, eq=False):
     start: bytes
     stop: bytes
     existed: dict[bytes, bool]
-    """For each key that was added or removed since the loop began, whether it existed then."""
+    """Maps each key that was added or removed during the loop to whether that key existed when the loop began."""
 
 
 class StoredTable(msgspec.Struct, eq=False):
-    """One table of one instance."""
+    """The codecs and stored rows of a table in one state machine instance."""
 
     type: TableType
     rows: Rows
@@ -76,7 +76,7 @@ class _Slot(msgspec.Struct):
 
 
 class _OpenTable(msgspec.Struct):
-    """What one transaction holds of one table."""
+    """The rows of a table that a transaction has fetched, assigned or removed."""
 
     slots: dict[bytes, _Slot] = {}
     held: dict[bytes, _Slot] = {}
@@ -89,7 +89,7 @@ class _OpenTable(msgspec.Struct):
 
 
 class Transaction:
-    """The objects of one call.
+    """The decoded rows and attributes of one command or query.
 
     Invariants:
 

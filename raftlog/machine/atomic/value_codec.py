@@ -23,7 +23,7 @@ _Check = Callable[[Any], None]
 
 
 class ValueCodec:
-    """The encoding of one type, which is that of snapshots.
+    """Encodes and decodes the values of one annotated type, in the format that snapshots use.
 
     Invariant: stored bytes decode, and encode to the same bytes again. So reading a value never changes it.
     """

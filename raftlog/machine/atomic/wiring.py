@@ -66,7 +66,7 @@ def make_atomic(
 
 
 class _StoreCreator(cached_property[Store]):
-    """A class of its own, because `StateCaches` limits a plain `cached_property` to one command."""
+    """Creates an instance's store on first use. `StateCaches` would limit a plain `cached_property` to one command."""
 
 
 def _create_store(machine: Any) -> Store:

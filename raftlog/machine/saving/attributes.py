@@ -170,7 +170,7 @@ class ClassState:
         ]
 
     def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
-        """Encode those of these attributes that are set, as one map."""
+        """Encode the attributes in `names` as one MessagePack map, and skip attributes that are not set."""
         view = self.view(machine)
         return ClassState.pieces(self, {name: view[name] for name in names if name in view})
 

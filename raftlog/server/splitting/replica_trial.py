@@ -43,7 +43,7 @@ _MEMORY_SHARE: Final = 0.8
 _OBJECT_FACTOR: Final = 30
 """A generous ratio between a state's memory and its encoded size."""
 _TABLE_BYTES: Final = 512 << 10
-"""What the buffers and caches of tables count as encoded state."""
+"""The memory for the buffers and caches of tables, expressed in bytes of encoded state."""
 _UNCHECKED: Final = "unchecked"
 _decode_divided = msgspec.msgpack.Decoder(tuple[list[bytes], list[ChildState]]).decode
 
