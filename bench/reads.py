@@ -22,7 +22,7 @@ class ReadPath(msgspec.Struct, frozen=True):
 
     level: str
     node: str
-    """Either "leader" or "follower"."""
+    """"leader" or "follower" for a client that stays at that node, or "any node" for a default client."""
 
     @property
     def name(self) -> str:
@@ -31,6 +31,7 @@ class ReadPath(msgspec.Struct, frozen=True):
 
 
 READ_PATHS = (
+    ReadPath("linearizable", "any node"),
     ReadPath("linearizable", "leader"),
     ReadPath("lease", "leader"),
     ReadPath("linearizable", "follower"),
@@ -59,7 +60,7 @@ async def measure(addresses: Sequence[str], rounds: int, span: Span) -> list[Rea
         targets = []
         for way in READ_PATHS:
             node = addresses[way.node == "follower"]
-            target = RaftlogTarget([node], follow=False, level=Level.parse(way.level))
+            target = RaftlogTarget([node], follow=way.node == "any node", level=Level.parse(way.level))
             await target.open()
             stack.push_async_callback(target.close)
             targets.append((target, ()))
@@ -86,7 +87,7 @@ async def measure(addresses: Sequence[str], rounds: int, span: Span) -> list[Rea
 def main(rounds: int, seconds: float, place: pathlib.Path | None, wants_json: bool) -> None:
     """Measure reads at each consistency level, on the leader and on a follower, with one client and no writes.
 
-    Ratios are relative to linearizable reads on the leader in the same round. They compare latency for one caller,
+    Ratios are relative to a default client's reads in the same round. They compare latency for one caller,
     and throughput for 64.
     """
     with scratch_directory(place) as home, RaftlogNodes(home) as nodes:

@@ -77,6 +77,10 @@ class AddressPicker:
             configured = [address for address in self._configured if address in members]
             self._members = (*configured, *(address for address in members if address not in configured))
 
+    def others(self, current: str) -> list[str]:
+        """Return the known addresses except `current`. Behind a proxy, only the configured addresses are known."""
+        return [address for address in self._members or self._configured if address != current]
+
     def record_silence(self, address: str) -> None:
         """Record that a node has let a timeout pass."""
         if self._nodes is not None:

@@ -55,7 +55,8 @@ class Client(Calls):
 
     One reachable address is enough. The client finds the state machine that has the called method, follows leader
     hints, and fails over to the next node. Concurrent calls are batched, on at most one stream per node. With a
-    session, which is the default, a command whose response was lost is retried and still applied only once.
+    session, which is the default, a command whose response was lost is retried and still applied only once. A client
+    that reads often also connects to a follower, so that a linearizable read takes one round trip.
 
     A client belongs to the event loop on which it was entered. After its block ends, the client can be entered
     again on any loop, with a new session. Views created by `machine` and `options` remain usable, but subscriptions

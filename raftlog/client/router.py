@@ -18,6 +18,7 @@ from raftlog.client.engine.blocking_attempts import BlockingAttempts
 from raftlog.client.engine.pending_calls import PendingCall
 from raftlog.client.engine.session import SessionFamily
 from raftlog.client.lineage import Lineage
+from raftlog.client.probes import ProbeStreams
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import Split
 from raftlog.core.topology import GroupName, Topology
@@ -148,6 +149,7 @@ class Router:
         self.tasks = tasks
         """The client's task group, which ends with the client's `async with` block."""
         self._links = SharedLinks(dialer, tasks, options.limits.silence_timeout)
+        self._probes = ProbeStreams(dialer, tasks, options.limits) if options.follow else None
         self._engines: dict[GroupId, tuple[Engine, asyncio.Task[None]]] = {}
         self._routes: dict[tuple[str, str], Engine] = {}
         self._sharded: dict[tuple[str, str], Target] = {}
@@ -504,7 +506,7 @@ class Router:
                 limits, ping_after=limits.ping_after / 2, silence_timeout=limits.silence_timeout * 2 / 3
             )
             options = replace(options, limits=limits, follow=True)
-        return kind(self._addresses, dialer, random, options, on_directory, picker)
+        return kind(self._addresses, dialer, random, options, on_directory, picker, self._probes)
 
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
         engine = self.new_engine(Engine, options, dialer, random, self.update_directory)
@@ -533,6 +535,8 @@ class Router:
             finishing = {engine for engine, _ in self._engines.values() if engine.finish()}
         finally:
             self._stopped = True
+            if self._probes is not None:
+                self._probes.close()
             for engine, runner in self._engines.values():
                 if engine not in finishing:
                     runner.cancel()

@@ -32,6 +32,13 @@ class QueryCaller:
         """Return False if the caller is known to have no role for commands."""
         return True
 
+    def may_have_read_stale(self) -> bool:
+        """Return whether the query was a witnessed read, and this node has since found that it no longer leads.
+
+        The client may then have discarded the result, so later queries must not rely on the state that the query saw.
+        """
+        return False
+
     def is_waiting(self) -> bool:
         """Return whether the caller still wants the query's result."""
         return self.is_connected()

@@ -47,6 +47,8 @@ class GroupCounts:
     def __init__(self) -> None:
         self.leader_changes = 0
         """The number of terms in which this node has seen a leader."""
+        self.witnessed_reads = 0
+        """The number of batches of linearizable queries for which a client's witnesses replaced a heartbeat round."""
         self.commit = Histogram()
         """The time from a command's proposal to its commit. Only the leader measures this."""
         self.apply = Histogram()

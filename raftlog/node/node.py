@@ -24,6 +24,7 @@ from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import LEVEL
+from raftlog.core.witnesses import Witnesses
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
@@ -72,7 +73,14 @@ from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import MISROUTED, POSITION_ONLY, SEALED_POSITION, NodeFrame, Routing
+from raftlog.transport.client.frames import (
+    MISROUTED,
+    POSITION_ONLY,
+    SEALED_POSITION,
+    GroupReport,
+    NodeFrame,
+    Routing,
+)
 from raftlog.transport.peer.bulk import Bulk, NoBulk
 from raftlog.transport.peer.codec import encode_frame, lane_of
 from raftlog.transport.peer.connection_log import OnEvent
@@ -631,6 +639,33 @@ class Node:
         elif replica.read(level, done):
             self.scheduler.schedule(group)
 
+    def read_witnessed(self, group: GroupId, witnesses: Witnesses, done: ReadDone) -> bool:
+        """Like a linearizable `read`, for a client that probes `witnesses`. Return False if `read` must be used."""
+        replica = self._replica_for_witnesses(group)
+        done = self.counts.queries.with_counting_refusals(done)
+        return replica is not None and replica.read_witnessed(witnesses, done)
+
+    def offer_witnesses(self, group: GroupId) -> Witnesses | None:
+        """Return the voters from which a client may choose its witnesses, if this node leads the group."""
+        replica = self._replica_for_witnesses(group)
+        return None if replica is None else replica.raft.role.offer_witnesses()
+
+    def report_leader(self, group: GroupId) -> GroupReport:
+        """Return the response to a client's probe of a group."""
+        if (replica := self._replicas.get(group)) is None:
+            return GroupReport(self._cluster_id)
+        raft = replica.raft
+        leader = None if raft.leader is None else replica.membership.member(raft.leader)
+        confirmation = None if self._replica_for_witnesses(group) is None else raft.role.confirmation()
+        address = "" if leader is None else leader.client_address
+        return GroupReport(self._cluster_id, raft.state.term, address, confirmation)
+
+    def _replica_for_witnesses(self, group: GroupId) -> Replica | None:
+        """Return a group's replica, unless it is about to stop serving and so takes no part in witnessed reads."""
+        replica = self._replicas.get(group)
+        is_ending = replica is None or self._draining or replica.has_ended or self._is_sealed(replica)
+        return None if is_ending else replica
+
     def query(
         self, group: GroupId, machine: int, body: bytes, caller: QueryCaller = PATIENT_CALLER
     ) -> "Result | asyncio.Future[Result]":
@@ -887,6 +922,7 @@ class Node:
             leader=replica.leader_address or "",
             cluster_id=self._cluster_id,
             held_up_by=replica.apply_queue.problem or "",
+            term=replica.raft.state.term,
         )
 
     def log_time(self, group: GroupId) -> Micros | None:

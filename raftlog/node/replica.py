@@ -44,6 +44,7 @@ from raftlog.core.ready import (
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
+from raftlog.core.witnesses import Witnesses
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.outbox import HandlerStatus
@@ -343,6 +344,16 @@ class Replica:
         else:
             self._reads.add_read(level, done, self.context.clock.monotonic())
         return bool(self._reads)
+
+    def read_witnessed(self, witnesses: Witnesses, done: ReadDone) -> bool:
+        """Answer or queue a linearizable read without a heartbeat round. Return False if the read needs that round."""
+        if self._reads.full or (index := self.raft.role.witnessed_index(witnesses)) is None:
+            return False
+        self.counts.witnessed_reads += 1
+        self._reads.add_witnessed(index, done, self.raft.state.now)
+        if self._reads:
+            self.context.schedule_run()
+        return True
 
     def query(
         self, machine: int, body: bytes, ask_again: Ask | None = None, caller: QueryCaller = PATIENT_CALLER

@@ -73,6 +73,8 @@ class ClientFrame(_message.Message):
     CLIENT_FIELD_NUMBER: _builtins.int
     MAY_RETURN_FIELD_NUMBER: _builtins.int
     SESSION_FIELD_NUMBER: _builtins.int
+    WITNESSES_FIELD_NUMBER: _builtins.int
+    PROBE_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     """Always 1. A client that supports several versions starts with its oldest, and switches to a newer version only if
     a node names that version.
@@ -97,6 +99,12 @@ class ClientFrame(_message.Message):
     """The client closes its streams only to try a leader that it could not reach before, and still counts as connected."""
     session: _builtins.int
     """asks a shard to report whether anything is bound to this session; 0: no question"""
+    witnesses: _builtins.bytes
+    """MessagePack: [term, leader, [node, ...]], chosen from `NodeFrame.offer`. The client probes these nodes, and must
+    discard the results of this frame's linearizable queries unless all of them confirm.
+    """
+    probe: _builtins.bytes
+    """MessagePack: [number, [group, ...]]; asks for a `report`, in a frame without calls"""
     @_builtins.property
     def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The call numbers of queries for which nobody waits any more. The node may end them early, and still answers them."""
@@ -115,10 +123,12 @@ class ClientFrame(_message.Message):
         client: _builtins.int = ...,
         may_return: _builtins.bool = ...,
         session: _builtins.int = ...,
+        witnesses: _builtins.bytes = ...,
+        probe: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing", "session", b"session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "probe", b"probe", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing", "session", b"session", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -139,6 +149,9 @@ class NodeFrame(_message.Message):
     HELD_UP_BY_FIELD_NUMBER: _builtins.int
     MACHINES_FIELD_NUMBER: _builtins.int
     UNBOUND_SESSION_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    OFFER_FIELD_NUMBER: _builtins.int
+    REPORT_FIELD_NUMBER: _builtins.int
     replies: _builtins.bytes
     """MessagePack: array of [first_call, [[kind, body], ...]], each holding the results of consecutive calls."""
     applied: _builtins.int
@@ -162,6 +175,16 @@ class NodeFrame(_message.Message):
     """MessagePack: the directory of state machines, sent with the results of misrouted calls"""
     unbound_session: _builtins.int
     """the session that the client has asked about, if nothing is bound to it at `applied`"""
+    term: _builtins.int
+    """the group's term at this node"""
+    offer: _builtins.bytes
+    """MessagePack: [term, leader, [node, ...]], the voters that can be witnesses. A leader sends this with the results of
+    linearizable queries that it has confirmed by itself.
+    """
+    report: _builtins.bytes
+    """MessagePack: [number, [[cluster_id, term, leader's address, confirmation], ...]], with a row for each probed group.
+    A confirmation is [group, node, term, leader] or nil. A node that declines a probe sends a frame without a report.
+    """
     @_builtins.property
     def members(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Client addresses of all members, in the first frame of a stream and after each change."""
@@ -180,10 +203,13 @@ class NodeFrame(_message.Message):
         held_up_by: _builtins.str = ...,
         machines: _builtins.bytes = ...,
         unbound_session: _builtins.int = ...,
+        term: _builtins.int = ...,
+        offer: _builtins.bytes = ...,
+        report: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "begun", b"begun", "cluster_id", b"cluster_id", "group", b"group", "held_up_by", b"held_up_by", "leader", b"leader", "machines", b"machines", "members", b"members", "reflected", b"reflected", "replies", b"replies", "unbound_session", b"unbound_session"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "begun", b"begun", "cluster_id", b"cluster_id", "group", b"group", "held_up_by", b"held_up_by", "leader", b"leader", "machines", b"machines", "members", b"members", "offer", b"offer", "reflected", b"reflected", "replies", b"replies", "report", b"report", "term", b"term", "unbound_session", b"unbound_session"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -43,6 +43,10 @@ class ConnectionLimit:
         """The number of client connections being served."""
         return sum(count() for count in self._ports)
 
+    def has_room_for_probes(self) -> bool:
+        """Return whether clients may keep further connections. The other half is for the clients of a failed node."""
+        return self.count < self.max_served // 2
+
     def why_full(self, *, more: int = 1) -> str | None:
         """Return why `more` additional connections cannot be served, or None if they fit.
 

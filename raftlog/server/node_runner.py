@@ -197,6 +197,7 @@ class NodeRunner:
             machine=machine if issubclass(machine, Machine) else None,
             gateway=self._context.gateway,
             on_error=self._report_error,
+            accepts_probes=self._context.connections.has_room_for_probes,
         )
         self._context.dispatcher = service.dispatcher
         self._context.events = EventService(node, gateway=self._context.gateway)

@@ -83,6 +83,7 @@ class _OpenTransaction:
         "db",
         "dry_run",
         "epoch",
+        "first_reader",
         "has_background_query",
         "is_light",
         "is_writing",
@@ -107,6 +108,8 @@ class _OpenTransaction:
         """The connection that the transaction reads from, or None before its first read on this node."""
         self.revision = 0
         """The revision of the database when the transaction began to read."""
+        self.first_reader: QueryCaller | None = None
+        """The caller of the read that chose `db`, until the next read."""
         self.has_background_query = False
         """Whether a background thread is running a slow query on `db`."""
         self.runner: StepRunner | None = None
@@ -319,10 +322,14 @@ class OpenTransactions:
     def _read(self, txn: _OpenTransaction, step: Step) -> StepAnswer:
         if txn.has_background_query:  # the client has abandoned a slow query, which still uses the connection
             self._release_state(txn)
+        first_reader, txn.first_reader = txn.first_reader, None
+        if first_reader is not None and first_reader.may_have_read_stale():
+            self._release_state(txn)
         # Without a usable state, start from the current one and check that the earlier results still hold.
         needs_replay = txn.db is None or (txn.db is self._db and txn.revision != self._db.revision)
         if needs_replay:
             txn.db, txn.revision = self._db, self._db.revision
+            txn.first_reader = self._view.caller
             txn.runner = self._new_runner(txn.db, txn, reads=True)
             self._reading_current[txn] = None
         # A query on the main connection would roll back the writers' dry run.

@@ -13,10 +13,12 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from raftlog.client.engine import pending_calls
+from raftlog.client.engine.connection import PING_GRACE
 from raftlog.client.engine.engine import EXECUTED, Engine
 from raftlog.client.engine.pending_calls import PendingCall
 from raftlog.client.options import ClientLimits
 from raftlog.machine.result import Result
+from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import NodeFrame, Routing, decode_node_frame, decode_runs
 from raftlog.transport.client.link import BlockingDialer, BlockingLink, LinkBroken
 from raftlog.transport.struct_codec import BadFrame
@@ -95,10 +97,22 @@ class BlockingAttempts:
                 self._call_soon(pooled.closing.set)
                 return None
             pooled.call_number += 1
-            if (frame := engine.frame_of(call, pooled.routing, pooled.call_number)) is None:
+            reads = engine.witnessed_reads if call.level == Level.LINEARIZABLE else None
+            round_ = None if reads is None else reads.begin_blocking_round()
+            witnesses = b"" if round_ is None else round_.choice.encoded
+            if (frame := engine.frame_of(call, pooled.routing, pooled.call_number, witnesses)) is None:
+                if round_ is not None:
+                    round_.cancel()
                 self._idle[pooled] = None
                 return None
-            response, result = self._exchange(pooled, call, frame)
+            sent_at = engine.time
+            pooled.link.send(frame)
+            is_in_doubt = round_ is not None and not round_.wait()
+            response, result = self._await_response(pooled, call)
+            if response is not None and response.offer and reads is not None:
+                reads.record_ordinary_read(response.offer, engine.time - sent_at)
+            if response is not None and is_in_doubt:
+                result = None
             if result is not None and (response is None or result.kind in EXECUTED):
                 engine.release(call)
                 return result
@@ -115,10 +129,10 @@ class BlockingAttempts:
                 self._call_soon(pooled.closing.set)
             raise
 
-    def _exchange(
-        self, pooled: _PooledLink, call: PendingCall, frame: bytes
+    def _await_response(
+        self, pooled: _PooledLink, call: PendingCall
     ) -> tuple[NodeFrame | None, Result | None]:
-        """Send a call's frame, wait for the response, and return or close the link.
+        """Wait for the response to a call that was just sent, and return or close the link.
 
         Return the response and its result; only a result if the call's deadline has passed; or neither if the link
         was lost.
@@ -126,10 +140,11 @@ class BlockingAttempts:
         engine, link, limits = self._engine, pooled.link, self._limits
         address, delay_reason, result = engine.address, "", None
         now = received_at = engine.time
-        link.send(frame)
+        pings = 0
         with suppress(LinkBroken, BadFrame):
             while now < call.deadline:
-                received = link.receive(min(limits.ping_after / 2, call.deadline - now))
+                pause = limits.ping_after * (PING_GRACE if pings else 1 / 2)
+                received = link.receive(min(pause, call.deadline - now))
                 now = engine.time
                 if received is not None:
                     response = decode_node_frame(received)
@@ -139,12 +154,15 @@ class BlockingAttempts:
                         if response.leader or response.members:
                             self._call_soon(engine.follow_hints, response)
                         return response, own_result
-                    received_at, delay_reason = now, response.held_up_by
+                    received_at, delay_reason, pings = now, response.held_up_by, 0
                 elif now - received_at >= limits.silence_timeout:
                     self._call_soon(self._leave_silent_node, pooled)
                     break
                 elif now - received_at >= limits.ping_after:
+                    if pings == 1:
+                        self._call_soon(engine.suspect_leader)
                     link.send(engine.ping_frame)
+                    pings += 1
             else:
                 result = pending_calls.deadline_passed(call, pending_calls.no_response(address, delay_reason))
         self._call_soon(pooled.closing.set)

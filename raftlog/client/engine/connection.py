@@ -3,20 +3,35 @@
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Protocol
 
 from raftlog.client.address_picker import AddressPicker, ReplicaPicker
 from raftlog.client.options import ClientLimits
-from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, LinkFull
+from raftlog.client.probes import ProbeStreams
+from raftlog.core.ids import ClusterId, GroupId, Term
+from raftlog.transport.client.frames import GroupReport
+from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, LinkFull, close_quickly
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
 
 _SUSPECT_SECONDS = 0.4
 """How long other nodes may go on naming a dead leader."""
+PING_GRACE = 1 / 8
+"""The share of `ping_after` that a node has for responding to a ping, before other nodes are asked for their leader."""
+_SEARCH_SECONDS = 0.05
+"""The interval at which those nodes are asked."""
+_MAX_SEARCHED_NODES = 4
 
 
 class LinkUser(Protocol):
     """The callbacks through which a `Connection` exchanges frames with its engine."""
+
+    @property
+    def group(self) -> GroupId: ...
+
+    @property
+    def cluster_id(self) -> ClusterId: ...
 
     def has_calls(self) -> bool:
         """Return whether any calls are waiting to be sent, so that a link is needed."""
@@ -63,15 +78,21 @@ class Connection:
     """Maintains an engine's link to a node, and runs the loops that send and receive its frames.
 
     A link is dropped when it breaks, when the node stays silent for `silence_timeout` despite pings, or when the
-    node only rejects calls. It is also dropped when the node names another leader and every call in flight is
-    answered or can be resent.
+    node only rejects calls. If every call in flight is answered or can be resent, the link is also dropped when the
+    node names another leader, or when the node is silent and another node knows the leader of a later term.
 
     Invariants: there is at most one link; `on_link_lost` is called once after each link, before the next link opens.
     """
 
     def __init__(
-        self, user: LinkUser, addresses: AddressPicker, dialer: Dialer, limits: ClientLimits
+        self,
+        user: LinkUser,
+        addresses: AddressPicker,
+        dialer: Dialer,
+        limits: ClientLimits,
+        probes: ProbeStreams | None = None,
     ) -> None:
+        self._probes = probes
         self._loop = asyncio.get_running_loop()
         self._user = user
         self._addresses = addresses
@@ -105,6 +126,10 @@ class Connection:
         self._in_use = asyncio.Event() if isinstance(addresses, ReplicaPicker) else None
         """Wakes the watchdog of a placed group. With many shards, polling idle links would keep a client busy."""
         self._link_timeout: asyncio.Timeout | None = None
+        self.term: Term = 0
+        """The term in the last frame of the current link."""
+        self._is_suspected = asyncio.Event()
+        """Set from `suspect_leader` until the node's next frame."""
 
     # Methods that the engine calls.
 
@@ -144,6 +169,12 @@ class Connection:
             self._addresses.set_leader_hint(leader)
             self._wakeup.set()
             self._loop.call_later(self._limits.drain, self._on_drain_timeout, self._link_timeout)
+
+    def suspect_leader(self) -> None:
+        """Ping the node, and ask other nodes for a newer leader until the node responds."""
+        if self._probes is not None and not self._is_suspected.is_set():
+            self._is_suspected.set()
+            self._ping()
 
     def use_dialer(self, dialer: Dialer) -> None:
         """Switch to another dialer, and reconnect once the calls in flight are answered."""
@@ -218,14 +249,18 @@ class Connection:
         self.connected = True
         self._end_reason = self._refused_since = None
         self.draining = self._ping_due = False
+        self.term = 0
+        self._is_suspected.clear()
         self._received_at = self._loop.time()
         try:
             # The timeout has no deadline. `drop_link` triggers it to interrupt a blocked send.
             async with asyncio.timeout(None) as self._link_timeout, asyncio.TaskGroup() as tasks:
                 reader = tasks.create_task(self._receive(link), name=f"read {address}")
                 watchdog = tasks.create_task(self._watchdog(), name=f"watch {address}")
+                search = tasks.create_task(self._search_for_leader(), name=f"replace {address}")
                 await self._send(link)
                 watchdog.cancel()
+                search.cancel()
                 if self._finishing:
                     # Closing ends the reader. Cancelling the reader first would leave gRPC with an unfinished read.
                     await link.close()
@@ -240,7 +275,7 @@ class Connection:
                 f"{address} named another node to ask" if self.draining else drop_reason
             )
             self._user.on_link_lost()
-            await link.close()
+            await (close_quickly(link) if address in self.unresponsive else link.close())
         if not self.draining:
             self._addresses.record_failure()
 
@@ -271,14 +306,56 @@ class Connection:
             if self._in_use is not None and not self._user.has_calls_in_flight:
                 self._in_use.clear()
                 await self._in_use.wait()
-            await asyncio.sleep(limits.ping_after / 2)
-            silent = self._loop.time() - self._received_at if self._user.has_calls_in_flight else 0.0
+            silent = self._silent_seconds
             if silent >= limits.silence_timeout:
                 self.leave_silent_node(f"the node was silent for {silent:.1f} s")
                 return
-            if silent >= limits.ping_after:
-                self._ping_due = True
-                self._wakeup.set()
+            if silent < limits.ping_after:
+                await asyncio.sleep(max(limits.ping_after - silent, 0.001))
+                continue
+            self._ping()
+            await asyncio.sleep(limits.ping_after * PING_GRACE)
+            if self._silent_seconds >= silent:
+                self._is_suspected.set()
+                await asyncio.sleep(limits.ping_after * (1 / 2 - PING_GRACE))
+
+    @property
+    def _silent_seconds(self) -> float:
+        return self._loop.time() - self._received_at if self._user.has_calls_in_flight else 0.0
+
+    def _ping(self) -> None:
+        self._ping_due = True
+        self._wakeup.set()
+
+    async def _search_for_leader(self) -> None:
+        """Probe other nodes while the current node is suspected, for at most `silence_timeout` at a time."""
+        link = self._link_timeout
+        asked: set[str] = set()
+
+        def on_report(address: str, report: GroupReport | None) -> None:
+            asked.remove(address)
+            if report is not None and link is self._link_timeout and self._is_suspected.is_set():
+                self._leave_if_replaced(address, report)
+
+        while self._probes is not None:
+            await self._is_suspected.wait()
+            await asyncio.sleep(_SEARCH_SECONDS)  # a leader that has only handed over responds meanwhile
+            until = self._loop.time() + self._limits.silence_timeout
+            while self._is_suspected.is_set() and self._loop.time() < until:
+                for address in self._addresses.others(self.address)[:_MAX_SEARCHED_NODES]:
+                    if address not in asked:
+                        asked.add(address)
+                        self._probes.stream_to(address).ask(self._user.group, partial(on_report, address))
+                await asyncio.sleep(_SEARCH_SECONDS)
+            self._is_suspected.clear()
+
+    def _leave_if_replaced(self, reporter: str, report: GroupReport) -> None:
+        is_newer = report.term > self.term and report.leader not in ("", self.address)
+        if is_newer and self._user.cluster_id in (0, report.cluster_id) and self._user.can_resend_all():
+            # Behind a proxy, the leader's own address may be unreachable.
+            is_known = report.leader in self._addresses.others(self.address)
+            self._addresses.set_leader_hint(report.leader if is_known else reporter)
+            self.leave_silent_node(f"the node was silent, and {report.leader} leads now")
 
     async def _send(self, link: Link) -> None:
         """Send the engine's frames until the link ends or has drained."""
@@ -324,6 +401,7 @@ class Connection:
         try:
             while (frame := await link.receive()) is not None:
                 self._received_at = self._loop.time()
+                self._is_suspected.clear()
                 if self.unresponsive:
                     self.unresponsive.discard(self.address)
                 self._user.receive(frame)

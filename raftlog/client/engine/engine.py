@@ -30,7 +30,9 @@ from raftlog.client.engine.pending_calls import (
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.retries import RetryQueue, retryable_refusal
 from raftlog.client.engine.session import INQUIRY, SessionFamily, SessionKeeper
+from raftlog.client.engine.witnessed_reads import ProbeRound, WitnessedReads
 from raftlog.client.options import EngineOptions
+from raftlog.client.probes import ProbeStreams
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.event import BEGINNING, Position, history_of
@@ -39,7 +41,7 @@ from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.sessions import NOT_RUN, PROBE
 from raftlog.machine.state_machine import GROUPS, SESSIONS
-from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (
     MISROUTED,
     ClientFrame,
@@ -85,6 +87,7 @@ class Engine:
     - A command's outcome is `FAILED` only if no attempt may have taken effect.
     - The calls in flight never exceed `window_calls`, or `window_bytes` by more than one body.
     - Every sequence number below the session's `answered_below` is answered or abandoned.
+    - A query that has named witnesses gets the node's result only after its `ProbeRound` is confirmed.
     """
 
     ordered = False
@@ -98,10 +101,12 @@ class Engine:
         options: EngineOptions,
         on_directory: Callable[[bytes], object] = lambda encoded: None,
         picker: AddressPicker | None = None,
+        probes: ProbeStreams | None = None,
     ) -> None:
         """Create the engine.
 
-        `on_directory` is called with each encoded directory of state machines that a node sends.
+        `on_directory` is called with each encoded directory of state machines that a node sends. Without `probes`, the
+        engine never contacts two nodes at once.
         """
         self._on_directory = on_directory
         self._loop = asyncio.get_running_loop()
@@ -118,7 +123,8 @@ class Engine:
         self._retry_queue = RetryQueue(self._loop, self._requeue)
         self._expiry = ExpiryTimer(self._loop, self._unresolved_calls, self._expire)
         self._picker = picker or AddressPicker(addresses, random)
-        self._connection = Connection(self, self._picker, dialer, options.limits)
+        self._connection = Connection(self, self._picker, dialer, options.limits, probes)
+        self.witnessed_reads = None if probes is None else WitnessedReads(self, probes, random)
         self._wake = self._connection.wake
         self._sessions = SessionKeeper(
             self._loop,
@@ -131,7 +137,13 @@ class Engine:
             reflected=lambda: self.reflected,
         )
         self._frames = FrameBuilder(
-            options, self._queues, self._in_flight, self._sessions, self._resolve, self._hold_if_late
+            options,
+            self._queues,
+            self._in_flight,
+            self._sessions,
+            self._resolve,
+            self._hold_if_late,
+            self._name_witnesses,
         )
         self._closed = False
         self._misrouted: list[PendingCall] = []
@@ -154,10 +166,18 @@ class Engine:
         """The position in the event stream that the query results of the latest frame reflect."""
         self._delay_reason = ""
         """The node's explanation of why calls in flight are delayed, for timeout messages."""
+        self._timed_read: tuple[PendingCall, float] | None = None
+        """An ordinary linearizable read in flight, and when it was sent."""
 
     async def run(self) -> None:
         """Connect to a node and exchange frames whenever there are calls, until `finish` is called."""
-        await self._connection.run()
+        if self.witnessed_reads is None:
+            return await self._connection.run()
+        async with asyncio.TaskGroup() as tasks:
+            choosing = tasks.create_task(self.witnessed_reads.run(), name="choose witnesses")
+            await self._connection.run()
+            choosing.cancel()
+        return None
 
     @property
     def applied(self) -> Index:
@@ -342,14 +362,16 @@ class Engine:
         """Mark all later frames as one client's, so that closing one link does not release what the client holds."""
         self._frames.client = self._random.getrandbits(64)
 
-    def frame_of(self, call: PendingCall, routing: Routing, call_number: int) -> bytes | None:
+    def frame_of(
+        self, call: PendingCall, routing: Routing, call_number: int, witnesses: bytes = b""
+    ) -> bytes | None:
         """Return the frame of a new call, or None if the call must be queued. Thread-safe.
 
         A command gets its sequence number here. `call_number` identifies the call's result on the link.
         """
         if self._closed or call.size > self._call_bytes:
             return None
-        return self._frames.single_frame(call, routing, call_number, self.reflected)
+        return self._frames.single_frame(call, routing, call_number, self.reflected, witnesses)
 
     def release(self, call: PendingCall) -> None:
         """Release the sequence number of a call whose caller has the outcome. Thread-safe."""
@@ -363,7 +385,7 @@ class Engine:
     ) -> Result:
         """Take over a call that was sent with `routing` and not executed, and return the call's final result.
 
-        `response` and `result` are None if the link was lost.
+        `response` is None if the link was lost. `result` is None then, and if witnesses have not confirmed the result.
         """
         if self._closed or call.state is CallState.DONE:
             return pending_calls.client_closed(call)
@@ -386,6 +408,45 @@ class Engine:
     def disconnect(self, reason: str) -> None:
         """Drop the link to a silent node, and connect to another node."""
         self._connection.leave_silent_node(reason)
+
+    def suspect_leader(self) -> None:
+        """Leave the current node as soon as another node knows a newer leader, unless the current node responds."""
+        self._connection.suspect_leader()
+
+    # Witnessed reads.
+
+    def other_addresses(self) -> Sequence[str]:
+        return self._picker.others(self.address)
+
+    def _name_witnesses(self, queries: Sequence[PendingCall]) -> bytes:
+        """Start the probes for the queries of a new frame, and return the value of `ClientFrame.witnesses`."""
+        kind = LevelKind.LINEARIZABLE
+        reads = [call for call in queries if call.level is not None and call.level.promise == kind]
+        if self.witnessed_reads is None or not reads:
+            return b""
+        round_ = self.witnessed_reads.begin_round()
+        for call in reads:
+            call.round = round_
+        if round_ is not None:
+            return round_.choice.encoded
+        # A long poll must not keep other reads from being timed.
+        if self._timed_read is None or self.time - self._timed_read[1] > self.limits.ping_after:
+            self._timed_read = reads[0], self.time
+        return b""
+
+    def _record_offer(self, reads: WitnessedReads, offer: bytes) -> None:
+        if offer:
+            reads.record_offer(offer)
+        if self._timed_read is not None and self._timed_read[0].state is not CallState.SENT:
+            (call, sent_at), self._timed_read = self._timed_read, None
+            if offer and call.state is CallState.DONE:
+                reads.record_ordinary_read(offer, self.time - sent_at)
+
+    def _handle_withheld(self, position: Position, runs: Sequence[ReplyRun]) -> None:
+        """Handle results whose round has ended. Calls that were resent meanwhile have other numbers."""
+        self._position = position
+        self._handle_results(runs)
+        self._wake()
 
     # Outcomes.
 
@@ -501,6 +562,7 @@ class Engine:
         if not self._frames.cluster_id:  # bind to this cluster: no other would know the session
             self._frames.cluster_id = response.cluster_id
         self._position = Position(response.applied + 1, response.begun)
+        self._connection.term = response.term
         self._delay_reason = response.held_up_by
         if response.held_up_by:
             _delays.debug("%s", response.held_up_by)
@@ -510,6 +572,8 @@ class Engine:
         self._handle_results(decode_runs(response.replies))
         self.record_progress(response)
         self.follow_hints(response)
+        if (response.offer or self._timed_read) and self.witnessed_reads is not None:
+            self._record_offer(self.witnessed_reads, response.offer)
 
     def record_progress(self, response: NodeFrame) -> None:
         """Advance `applied` and `reflected`. Thread-safe."""
@@ -532,6 +596,7 @@ class Engine:
         executed: list[PendingCall] = []
         outcomes: list[Result] = []
         unfinished: list[tuple[PendingCall, Result]] = []
+        withheld: dict[ProbeRound, list[ReplyRun]] = {}
         for first, results in runs:
             for number, result in enumerate(results, first):
                 if (call := pop_call(number, None)) is None:  # a duplicate result
@@ -539,12 +604,21 @@ class Engine:
                 size += call.size
                 if call.state is done:  # already timed out or cancelled
                     continue
-                if result.kind in EXECUTED:
+                if (round_ := call.round) is not None and not round_.is_confirmed:
+                    if round_.is_confirmed is None:  # the call stays in flight
+                        self._in_flight.calls[number] = call
+                        size -= call.size
+                        withheld.setdefault(round_, []).append((number, (result,)))
+                    else:
+                        self._queues.queue_again([call])
+                elif result.kind in EXECUTED:
                     executed.append(call)
                     outcomes.append(result)
                 else:
                     unfinished.append((call, result))
         self._in_flight.bytes -= size
+        for round_, round_runs in withheld.items():
+            round_.call_at_end(partial(self._handle_withheld, self._position, round_runs))
         self._resolve_all(executed, outcomes)
         for call, result in unfinished:
             if call.state is not done:
@@ -816,6 +890,9 @@ class Engine:
                 self._resolve(call, refusal(Kind.FAILED, reason))
 
     def on_link_lost(self) -> None:
+        self._timed_read = None
+        if self.witnessed_reads is not None:
+            self.witnessed_reads.record_offer(b"")
         self._resend(self._in_flight.clear())
         self.on_disconnect()
 
@@ -889,6 +966,7 @@ class FrameBuilder:
         "_hold_if_late",
         "_in_flight",
         "_limits",
+        "_name_witnesses",
         "_queues",
         "_resolve",
         "_sessions",
@@ -907,7 +985,9 @@ class FrameBuilder:
         sessions: SessionKeeper,
         resolve: Callable[[PendingCall, Result], None],
         hold_if_late: Callable[[PendingCall], bool],
+        name_witnesses: Callable[[Sequence[PendingCall]], bytes],
     ) -> None:
+        self._name_witnesses = name_witnesses
         self._limits = options.limits
         self._hold_if_late = hold_if_late
         self._queues = queues
@@ -969,6 +1049,7 @@ class FrameBuilder:
                 first_call=first_call,
                 commands=encode_rows(rows),
                 queries=encode_rows([_query(call, reflected) for call in queries]),
+                witnesses=self._name_witnesses(queries) if queries else b"",
                 cancelled=cancelled,
                 client=self.client,
                 session=self._sessions.family_session,
@@ -976,7 +1057,7 @@ class FrameBuilder:
         )
 
     def single_frame(
-        self, call: PendingCall, routing: Routing, call_number: int, reflected: Index
+        self, call: PendingCall, routing: Routing, call_number: int, reflected: Index, witnesses: bytes
     ) -> bytes | None:
         """Return a frame for one call that bypasses the queues, or None if the session cannot number the call now."""
         commands = queries = b""
@@ -1003,6 +1084,7 @@ class FrameBuilder:
                 first_call=call_number,
                 commands=commands,
                 queries=queries,
+                witnesses=witnesses,
                 client=self.client,
                 session=self._sessions.family_session,
             )

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.client.engine.witnessed_reads import ProbeRound
 from raftlog.machine.call_errors import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -73,6 +74,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The hash of a command with an idempotency key. Its `client_id` and `sequence` are the hash of the key."""
     sender_fields: tuple[object, ...] = ()
     """The further fields of an `AuthenticatedCommand`, which only a client inside a node sends."""
+    round: ProbeRound | None = None
+    """The probes that must confirm the result of a query's latest attempt, if that attempt has named witnesses."""
 
 
 def deliver_results(calls: Sequence[PendingCall], results: Sequence[Result]) -> None:

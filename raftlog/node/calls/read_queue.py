@@ -103,6 +103,15 @@ class ReadQueue:
                 self._waiting.append(done)
         self._count += 1
 
+    def add_witnessed(self, index: Index, done: ReadDone, now: Micros) -> None:
+        """Queue or answer a read whose index the client confirms."""
+        if index <= self._applied:
+            done(None)
+            return
+        self._count += 1
+        # Like a lease read, this read does not prove to bounded reads that the state is fresh.
+        self.release(self._new_request([done], now, lease=True).id, index)
+
     def pop_requests(self, now: Micros) -> Iterator[IndexRequest]:
         """Yield the read index requests for the new reads. `now` must be taken before the core gets the requests."""
         if self._waiting:

@@ -176,6 +176,11 @@ _GROUP_COUNTERS: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
         "Terms with a leader that the node has seen begin.",
         lambda group: group.counts.leader_changes,
     ),
+    (
+        "witnessed_reads",
+        "Batches of linearizable queries that this leader has answered without contacting a follower.",
+        lambda group: group.counts.witnessed_reads,
+    ),
     ("snapshots", "Snapshots taken.", lambda group: group.snapshots.taken),
     ("snapshot_failures", "Attempts to take a snapshot that failed.", lambda group: group.snapshots.failures),
 )

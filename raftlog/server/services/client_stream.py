@@ -17,7 +17,8 @@ from typing import Protocol, cast
 import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Command
-from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.core.ids import META_GROUP, GroupId, Term
+from raftlog.core.witnesses import Witnesses
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
@@ -37,14 +38,21 @@ from raftlog.transport.client.frames import (
     PROTOCOL_VERSION,
     ClientFrame,
     NodeFrame,
+    Probe,
     Query,
     ReplyRun,
+    Report,
     count_rows,
     decode_client_frame,
     decode_commands,
+    decode_probe,
     decode_queries,
+    decode_witnesses,
+    encode_report_frame,
+    encode_witnesses,
 )
 from raftlog.transport.client.link import Link, LinkBroken
+from raftlog.transport.client.local_link import LocalLink
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
 
@@ -60,7 +68,7 @@ _RETURN_SECONDS = 15.0
 """How long a client counts as connected after it has announced its return."""
 _MAX_CANCELLED = 1024
 """How many cancelled queries a stream remembers."""
-_kind = attrgetter("kind")
+_kind, _needed_round = attrgetter("kind"), attrgetter("needed_round")
 
 
 class ClientStream:
@@ -86,6 +94,9 @@ class ClientStream:
             deque()
         )
         self._pings: dict[GroupId, None] = {}
+        self._probes: deque[Probe] = deque()
+        """The unanswered probes. Each counts as one call, and one more for each group."""
+        self._accepts_probes = dispatcher.accepts_probes
         self._members: dict[GroupId, tuple[str, ...]] = {}
         """The member addresses last sent to the client, by group."""
         self._sessions: dict[GroupId, int] = {}
@@ -158,6 +169,12 @@ class ClientStream:
                 f"the client speaks protocol version {frame.protocol_version}, this node {PROTOCOL_VERSION}:"
                 " use a client of the node's release"
             )
+        if frame.probe and not (frame.commands or frame.queries) and self._accepts_probes():
+            if (probe := decode_probe(frame.probe)) is not None:
+                self._calls += 1 + len(probe.groups)
+                self._probes.append(probe)
+                self._has_work.set()
+                return
         # Decoding multiplies the size of tiny calls, so count them first.
         if (calls := count_rows(frame.commands) + count_rows(frame.queries)) > MAX_COMMANDS:
             raise BadFrame(f"{calls} calls in one frame are over the limit of {self._limits.frame_calls}")
@@ -187,7 +204,8 @@ class ClientStream:
         if commands:
             self._submit_commands(received, frame.first_call, commands)
         if queries:
-            self._queries.submit(received, frame.first_call + len(commands), queries)
+            witnesses = decode_witnesses(frame.witnesses)
+            self._queries.submit(received, frame.first_call + len(commands), queries, witnesses)
 
     # Commands.
 
@@ -266,6 +284,8 @@ class ClientStream:
     async def _write(self) -> None:
         try:
             while not self._presence.has_ended:
+                while self._probes:
+                    await self._send_report(self._probes.popleft())
                 while self._unexplained:
                     self._explain_bad_commands()
                 if self._queries.ready:
@@ -284,6 +304,19 @@ class ClientStream:
         except LinkBroken:
             self._presence.has_ended = True
             self._has_room.set()
+
+    async def _send_report(self, probe: Probe) -> None:
+        report = Report(probe.number, list(map(self._node.report_leader, probe.groups)))
+        await self._link.send(encode_report_frame(report))
+        self._calls -= 1 + len(probe.groups)
+        self._has_room.set()
+
+    def _with_offer(self, status: NodeFrame) -> NodeFrame:
+        """Add the leader's offer of witnesses. A client in this process would save no round trip."""
+        if isinstance(self._link, LocalLink) or not self._accepts_probes():
+            return status
+        offer = self._node.offer_witnesses(status.group)
+        return status if offer is None else msgspec.structs.replace(status, offer=encode_witnesses(offer))
 
     def _status_frame(self, group: GroupId) -> NodeFrame:
         """Build a response header for a group. Member addresses are left out if the client has them."""
@@ -360,6 +393,8 @@ class ClientStream:
             self._calls -= len(results)
             answered_frames.append(received)
             runs.append((first, results))
+        if any(map(_needed_round, answered_frames)):
+            status = self._with_offer(status)
         for frame in pack_frames(status, runs, self._limits.frame_bytes):
             await self._link.send(frame)
         # Release a request frame's bytes only after its last result has been sent.
@@ -409,11 +444,13 @@ class _Presence:
 class _StreamCaller(QueryCaller):
     """The caller of one slice of queries. Only the slice's last query can be slow or postponed."""
 
-    __slots__ = ("_checks", "_group", "_presence", "number")
+    __slots__ = ("_checks", "_presence", "_received", "number")
 
-    def __init__(self, presence: _Presence, checks: CallChecks, group: GroupId, number: int | None) -> None:
+    def __init__(
+        self, presence: _Presence, checks: CallChecks, received: ReceivedFrame, number: int | None
+    ) -> None:
         self._checks = checks
-        self._group = group
+        self._received = received
         self._presence = presence
         self.number = number
         """The call number of the last query, once it is known."""
@@ -422,7 +459,11 @@ class _StreamCaller(QueryCaller):
         return self._presence.is_connected
 
     def may_write(self) -> bool:
-        return self._checks.may_write(self._group)
+        return self._checks.may_write(self._received.group)
+
+    def may_have_read_stale(self) -> bool:
+        term = self._received.witnessed_term
+        return bool(term) and self._checks.led_term(self._received.group) != term
 
     def is_waiting(self) -> bool:
         return not self._presence.has_ended and self.number not in self._presence.cancelled
@@ -431,13 +472,17 @@ class _StreamCaller(QueryCaller):
 class ReceivedFrame:
     """The bookkeeping for a request frame, which counts against the stream's limits until it is fully answered."""
 
-    __slots__ = ("group", "routing", "size", "unanswered")
+    __slots__ = ("group", "needed_round", "routing", "size", "unanswered", "witnessed_term")
 
     def __init__(self, group: GroupId, routing: int, calls: int, size: int) -> None:
         self.group = group
         self.routing = routing
         self.unanswered = calls
         self.size = size
+        self.needed_round = False
+        """Whether the frame has linearizable queries that the leader has to confirm by itself."""
+        self.witnessed_term: Term = 0
+        """The term that the client's witnesses have to confirm instead, or 0."""
 
 
 class CallChecks:
@@ -499,6 +544,9 @@ class CallChecks:
         return (
             permit is None or permit.why_denied_within(AccessRole.WRITE, name_of(self._node, group)) is None
         )
+
+    def led_term(self, group: GroupId) -> Term | None:
+        return self._node.led_term(group)
 
     def redirect(self, group: GroupId) -> Result | None:
         """Return a redirect if this node has no current replica of a placed group."""
@@ -592,7 +640,13 @@ class StreamQueries:
         self.ready: deque[tuple[ReceivedFrame, int, Sequence[Query]]] = deque()
         """Batches of queries that may run on the current state, each with the call number of its first query."""
 
-    def submit(self, received: ReceivedFrame, first: int, queries: Sequence[Query]) -> None:
+    def submit(
+        self,
+        received: ReceivedFrame,
+        first: int,
+        queries: Sequence[Query],
+        witnesses: Witnesses | None = None,
+    ) -> None:
         """Queue queries, numbered from `first`, until the local state meets their consistency levels."""
         if (gateway := self._checks.gateway) is not None and self._node.stands_by(received.group):
             if leader := self._node.leader(received.group):
@@ -606,9 +660,17 @@ class StreamQueries:
                 refused = refusal(Kind.FAILED, f"level {number} is not one that this node knows")
                 self._answer(received, first, [refused] * len(same_level))
             else:
-                self._node.read(
-                    received.group, level, partial(self._queue_queries, received, first, same_level)
-                )
+                done = partial(self._queue_queries, received, first, same_level)
+                is_linearizable = number == LevelKind.LINEARIZABLE
+                if (
+                    is_linearizable
+                    and witnesses
+                    and self._node.read_witnessed(received.group, witnesses, done)
+                ):
+                    received.witnessed_term = witnesses.term
+                else:
+                    received.needed_round |= is_linearizable
+                    self._node.read(received.group, level, done)
             first += len(same_level)
 
     async def _forward(
@@ -650,9 +712,7 @@ class StreamQueries:
             # The replica that confirmed the read may have been replaced by an empty replica.
             self._answer(received, first, [redirect] * len(queries))
             return
-        caller = _StreamCaller(
-            self._presence, self._checks, received.group, first if len(queries) == 1 else None
-        )
+        caller = _StreamCaller(self._presence, self._checks, received, first if len(queries) == 1 else None)
         deliver = partial(
             self._deliver_results, caller, received, first, queries, self._node.position(received.group)
         )

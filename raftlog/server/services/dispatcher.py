@@ -117,12 +117,15 @@ class Dispatcher:
         limits: ServiceLimits | None = None,
         gateway: Forwarder | None = None,
         on_error: Callable[[Exception], None] | None = None,
+        accepts_probes: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the dispatcher. Without a `gateway`, `run_once` reaches only this node's replicas.
 
         `on_error` receives the errors that `internal_error` answers. Without it, as in the simulator, they propagate.
+        While `accepts_probes` returns false, streams neither offer witnesses nor respond to probes.
         """
         self._on_error = on_error
+        self.accepts_probes = accepts_probes
         self.node = node
         self.limits = limits or ServiceLimits()
         self.gateway = gateway

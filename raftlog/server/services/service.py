@@ -24,12 +24,13 @@ class Service:
         machine: type[Machine] | None = None,
         gateway: Gateway | None = None,
         on_error: Callable[[Exception], None] | None = None,
+        accepts_probes: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the service. `machine` is the class of group 0, if unary calls can name its methods.
 
-        Without a `gateway`, unary calls of placed state machines are rejected. `Dispatcher` explains `on_error`.
+        Without a `gateway`, unary calls of placed state machines are rejected. `Dispatcher` explains the rest.
         """
-        self.dispatcher = Dispatcher(node, limits, gateway, on_error)
+        self.dispatcher = Dispatcher(node, limits, gateway, on_error, accepts_probes)
         self._machine = machine
 
     async def serve_link(self, link: Link, permit: Permit | None = None, client: str = "") -> None:

@@ -7,20 +7,23 @@ A stream of calls carries `ClientFrame`s to the node and `NodeFrame`s back. An e
 from collections.abc import Sequence
 from enum import IntEnum
 from functools import partial
-from typing import TypeAlias, TypeVar
+from typing import Annotated, TypeAlias, TypeVar
 
 import msgspec
 
 from raftlog.core.entry import AuthenticatedCommand, Command
-from raftlog.core.ids import ClusterId, GroupId, Index
+from raftlog.core.ids import ClusterId, GroupId, Index, Term
+from raftlog.core.witnesses import Confirmation, Witnesses
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.pb import client_pb2 as pb
-from raftlog.transport.struct_codec import BadFrame, StructCodec
+from raftlog.transport.struct_codec import BadFrame, StructCodec, parse
 
 T = TypeVar("T")
 
 PROTOCOL_VERSION = 1
+MAX_PROBED_GROUPS = 1024
+_MAX_PROBE_BYTES = 16 * MAX_PROBED_GROUPS
 
 
 MISROUTED = refusal(Kind.FAILED, "the client does not know the cluster's present machines: call again")
@@ -99,6 +102,10 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the client is about to close its links only to try a leader that it could not reach before."""
     session: int = 0
     """A session in a child of a split, about which the client wants `NodeFrame.unbound_session`."""
+    witnesses: bytes = b""
+    """The encoded `Witnesses` that the client probes for this frame's linearizable queries, if any."""
+    probe: bytes = b""
+    """An encoded `Probe`, in a frame without calls. Earlier releases take such a frame for a ping."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -128,6 +135,12 @@ class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):
     """The encoded `MachineDirectory`. Sent only with or before `MISROUTED` results, or rejections by a split group."""
     unbound_session: int = 0
     """The last `ClientFrame.session` of this group, if that session is open and owns nothing at `applied`."""
+    term: Term = 0
+    """The group's term at this node, or 0 if not reported."""
+    offer: bytes = b""
+    """The encoded `Witnesses` to choose from. Sent with the results of queries that needed a heartbeat round."""
+    report: bytes = b""
+    """The encoded `Report` for a probe."""
 
 
 _client_frames = StructCodec(ClientFrame, pb.ClientFrame)
@@ -180,6 +193,57 @@ _commands = msgspec.msgpack.Decoder(list[Command])
 _authenticated_commands = msgspec.msgpack.Decoder(list[AuthenticatedCommand])
 decode_queries = partial(decode_rows, msgspec.msgpack.Decoder(list[Query]))
 decode_runs = partial(decode_rows, msgspec.msgpack.Decoder(list[tuple[int, list[Result]]]))
+
+
+class Probe(msgspec.Struct, frozen=True, array_like=True):
+    """A client's question which leaders a node follows in some groups."""
+
+    number: int
+    groups: Annotated[list[GroupId], msgspec.Meta(max_length=MAX_PROBED_GROUPS)]
+
+
+class GroupReport(msgspec.Struct, frozen=True, array_like=True):
+    """What a node knows of one group's leader."""
+
+    cluster_id: ClusterId
+    term: Term = 0
+    leader: str = ""
+    """The client address of the term's leader, which may be the reporting node. Empty if no leader is known."""
+    confirmation: Confirmation | None = None
+
+
+class Report(msgspec.Struct, frozen=True, array_like=True):
+    """A node's response to the `Probe` with the same number, with a row for each probed group."""
+
+    number: int
+    groups: list[GroupReport]
+
+
+def encode_probe_frame(probe: Probe) -> bytes:
+    return pb.ClientFrame(protocol_version=PROTOCOL_VERSION, probe=_encode(probe)).SerializeToString()
+
+
+def encode_report_frame(report: Report) -> bytes:
+    return pb.NodeFrame(report=_encode(report)).SerializeToString()
+
+
+def decode_report_frame(frame: bytes) -> Report | None:
+    """Return the report in a `NodeFrame`, or None if the node has declined. Raises BadFrame."""
+    return _decode_optional(_reports, len(frame), parse(pb.NodeFrame, frame).report)
+
+
+def _decode_optional(decoder: msgspec.msgpack.Decoder[T], max_bytes: int, encoded: bytes) -> T | None:
+    """Decode a field that only saves time, so that an absent, malformed or oversized value can be ignored."""
+    try:
+        return decoder.decode(encoded) if 0 < len(encoded) <= max_bytes else None
+    except (ValueError, RecursionError):
+        return None
+
+
+_reports = msgspec.msgpack.Decoder(Report)
+encode_witnesses = _encode
+decode_witnesses = partial(_decode_optional, msgspec.msgpack.Decoder(Witnesses), _MAX_PROBE_BYTES)
+decode_probe = partial(_decode_optional, msgspec.msgpack.Decoder(Probe), _MAX_PROBE_BYTES)
 
 
 class SubscribeFrame(msgspec.Struct, frozen=True, kw_only=True):

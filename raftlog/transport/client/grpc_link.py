@@ -103,6 +103,9 @@ class GrpcDialer:
         except (LinkBroken, RuntimeError) as error:  # RuntimeError: no thread can be started
             await stream.abandon()
             raise LinkBroken(str(error)) from None
+        except asyncio.CancelledError:
+            await stream.abandon()
+            raise
         return link, stream
 
     async def _open_stream(self, address: str, purpose: Purpose) -> "tuple[DialedLink, str]":
@@ -134,7 +137,7 @@ class GrpcDialer:
             raise _link_error(
                 await call.code(), f"no connection to {address}: {await end_reason(error, call)}"
             ) from None
-        except LinkBroken:
+        except (LinkBroken, asyncio.CancelledError):
             await link.abandon()
             raise
         self._links = [old_link for old_link in self._links if not old_link.has_ended]

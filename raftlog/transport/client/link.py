@@ -4,9 +4,13 @@ A link is a bidirectional stream of encoded frames between a client and a node. 
 `Dialer`, and the server's services receive the other end.
 """
 
+import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import Enum
 from typing import Protocol, runtime_checkable
+
+_QUICK_CLOSE_SECONDS = 0.05
 
 
 class Purpose(Enum):
@@ -52,6 +56,13 @@ class Link(Protocol):
         ...
 
 
+async def close_quickly(link: Link) -> None:
+    """Close a link whose node may be silent, without the long wait for that node's acknowledgement."""
+    with suppress(LinkBroken, TimeoutError):
+        async with asyncio.timeout(_QUICK_CLOSE_SECONDS):
+            await link.close()
+
+
 class Dialer(Protocol):
     """Opens links to nodes by address."""
 
@@ -74,7 +85,7 @@ class BlockingLink(Protocol):
     """A client's link that one thread at a time sends and receives on, without an event loop."""
 
     def send(self, frame: bytes) -> None:
-        """Queue a frame, which `receive` writes while it waits."""
+        """Send a frame without waiting. `receive` writes what the connection does not accept at once."""
         ...
 
     def receive(self, timeout: float) -> bytes | None:

@@ -61,14 +61,21 @@ class SocketLink:
 
     def send(self, frame: bytes) -> None:
         self._unsent += LENGTH.pack(len(frame)) + frame
+        try:
+            self._write()
+        except OSError as error:  # `receive` reports a broken connection
+            if error.errno is None:
+                raise
 
     def receive(self, timeout: float) -> bytes | None:
         deadline = monotonic_seconds() + timeout
+        has_polled = False  # this thread may have waited for the GIL until the deadline
         while (frame := self._pop_frame()) is None:
-            if (remaining := deadline - monotonic_seconds()) <= 0:
+            if (remaining := deadline - monotonic_seconds()) <= 0 and has_polled:
                 return None
             try:
-                self._transfer(remaining)
+                has_polled = True
+                self._transfer(max(remaining, 0.0))
             except _WOULD_BLOCK:
                 continue
             except OSError as error:
@@ -85,13 +92,16 @@ class SocketLink:
     def _transfer(self, timeout: float) -> None:
         """Write what the socket accepts, wait until the socket is ready, and read what has arrived."""
         if self._unsent:
-            with suppress(*_WOULD_BLOCK):
-                del self._unsent[: self._socket.send(self._unsent)]
+            self._write()
         self._poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
         if self._poll.poll(timeout * 1000):
             if not (data := self._socket.recv(_READ_BYTES)):
                 raise LinkBroken("the direct connection was closed")
             self._received += data
+
+    def _write(self) -> None:
+        with suppress(*_WOULD_BLOCK):
+            del self._unsent[: self._socket.send(self._unsent)]
 
     def _pop_frame(self) -> bytes | None:
         received = self._received
