@@ -37,8 +37,8 @@ The argument needs no clock, and depends on the following:
 - Each probe is sent after its reads have begun. An earlier probe proves nothing, however late its response arrives.
 - The leader counts distinct voters of its own membership, and accepts no witnesses while that membership is joint or
   uncommitted. A client's outdated choice can therefore cost a heartbeat round, but is never unsafe.
-- A witness confirms only a leader that it has heard from since its start, and whose heartbeat it would acknowledge. So
-  the rules that keep a wiped node or a new replica from counting for its predecessor apply here too.
+- A witness confirms only a leader whose heartbeat it has accepted since its start. So the rules that keep a wiped
+  node, an older copy of a data directory or a new replica from counting for its predecessor apply here too.
 - A node that has lost entries, is removed, or is a new replica below its floor confirms nothing.
 - Transfers and lost connections only shorten promises, on which nothing here depends.
 - A split's children start after the parent has committed its seal. The index then covers the seal, which rejects reads.

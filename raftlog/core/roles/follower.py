@@ -175,7 +175,11 @@ class Follower(Role):
 
     def confirmation(self) -> Confirmation | None:
         state = self.state
-        if self.leader is None or state.removed or not state.log_intact or state.log.last < state.floor:
+        # An append also sets `leader`, but only a heartbeat reveals an older copy of the data directory. Such a copy
+        # may have forgotten its vote for a later leader.
+        if self.leader is None or not self._round:
+            return None
+        if state.removed or not state.log_intact or state.log.last < state.floor:
             return None
         return Confirmation(state.group, state.node, state.term, self.leader)
 

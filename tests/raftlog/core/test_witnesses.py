@@ -1,0 +1,108 @@
+"""Which witnesses a leader accepts for a read, and when a follower confirms its leader."""
+
+import pytest
+from msgspec.structs import replace
+
+from jepsen_like.sim.notation import changes
+from raftlog.core.ids import EntryId, NodeId
+from raftlog.core.message import AppendAccepted, AppendRequest, Heartbeat
+from raftlog.core.raft import Raft
+from raftlog.core.witnesses import Witnesses
+from tests.raftlog.core.core_factory import GROUP, N1, N2, N3, node
+
+HEARTBEAT = Heartbeat(group=GROUP, sender=N2, to=N1, term=2, commit=2, round=1, vote_span=0)
+
+
+def named(*nodes: int) -> Witnesses:
+    return Witnesses(2, N1, tuple(map(NodeId, nodes)))
+
+
+def commit_log(core: Raft) -> None:
+    ready, last = core.ready(), core.state.log.last
+    core.storage_done(ready.hard_state, last, 0)
+    for peer in (N2, N3):
+        core.step(AppendAccepted(group=GROUP, sender=peer, to=N1, term=2, match=last.index), 0)
+    assert core.state.committed == last.index
+
+
+def leader(*committed_changes: str) -> Raft:
+    """Return the leader n1 after the first commit of its term."""
+    core = node(leads=True)
+    core.role.enter()
+    commit_log(core)
+    for change in committed_changes:
+        core.propose_membership(changes([change]), 0, force=True)
+        while core.state.committed < core.state.log.last.index:
+            commit_log(core)
+    return core
+
+
+def follower() -> Raft:
+    core = node()
+    core.step(HEARTBEAT, 0)
+    return core
+
+
+def test_a_leader_offers_the_other_voters() -> None:
+    assert leader("add=n4").role.offer_witnesses() == named(2, 3)
+
+
+def test_only_other_voters_count() -> None:
+    core = leader("add=n4")
+    assert core.role.witnessed_index(named(3)) == core.state.committed
+    assert core.role.witnessed_index(named(1, 4, 9)) is None
+    assert core.role.witnessed_index(named()) is None
+
+
+def test_a_voter_counts_once() -> None:
+    core = leader("add=n4", "promote=n4")
+    assert core.role.witnessed_index(named(2, 4)) == core.state.committed
+    assert core.role.witnessed_index(named(2, 2)) is None
+
+
+@pytest.mark.parametrize(
+    "witnesses", [Witnesses(1, N1, (N3,)), Witnesses(3, N1, (N3,)), Witnesses(2, N2, (N3,))]
+)
+def test_witnesses_of_another_leadership_do_not_count(witnesses: Witnesses) -> None:
+    assert leader().role.witnessed_index(witnesses) is None
+
+
+def test_no_witnesses_count_before_the_first_commit_of_the_term() -> None:
+    core = node(leads=True)
+    core.role.enter()
+    assert core.role.offer_witnesses() is None
+    assert core.role.witnessed_index(named(2, 3)) is None
+
+
+@pytest.mark.parametrize("words", ["remove=n3", "remove=n2 remove=n3"])
+def test_no_witnesses_count_during_a_membership_change(words: str) -> None:
+    core = leader()
+    core.propose_membership(changes(words.split()), 0, force=True)
+    assert core.role.offer_witnesses() is None
+    assert core.role.witnessed_index(named(2, 3)) is None
+
+
+def test_only_a_follower_with_a_leader_confirms() -> None:
+    assert follower().role.confirmation() == Witnesses(2, N2, (N1,)).confirmation_by(N1, GROUP)
+    assert node().role.confirmation() is None
+    assert leader().role.confirmation() is None
+
+
+@pytest.mark.parametrize(
+    "field, value", [("impaired", True), ("hole", 3), ("removed", True), ("floor", EntryId(2, 4))]
+)
+def test_an_incomplete_or_removed_replica_confirms_nothing(field: str, value: object) -> None:
+    core = follower()
+    setattr(core.state, field, value)
+    assert core.role.confirmation() is None
+
+
+def test_an_older_copy_of_a_data_directory_confirms_nothing() -> None:
+    """The node acknowledged 9@2, and may have voted in term 3. Only a heartbeat reveals the loss."""
+    core, lost = node(), EntryId(2, 9)
+    core.step(AppendRequest(group=GROUP, sender=N2, to=N1, term=2, prev=lost, entries=(), commit=9), 0)
+    assert core.leader == N2
+    assert core.role.confirmation() is None
+    core.step(replace(HEARTBEAT, match=lost), 0)
+    assert core.state.impaired
+    assert core.role.confirmation() is None
