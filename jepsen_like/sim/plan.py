@@ -38,6 +38,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     """The fraction of operations that are reads."""
     leases: float = 0.0
     """The fraction of reads that a leader may serve under its lease."""
+    witnessed: float | msgspec.UnsetType = msgspec.UNSET
+    """The fraction of the other reads that name witnesses (core tier). Absent from the JSON of lower seeds' plans."""
     swaps: float = 0.2
     """The fraction of writes that are compare-and-swap operations."""
     size: int = 0

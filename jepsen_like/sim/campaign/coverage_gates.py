@@ -184,5 +184,12 @@ SPREAD_GATES: Mapping[Tier, tuple[str, ...]] = {
     ),
 }
 """The gates for `SPREAD_SEEDS`."""
-COMBINED_GATES: Mapping[Tier, tuple[str, ...]] = {"core": GATES["core"], "node": tuple(feature_gates())}
+_WITNESSES = """
+    event/witnessed-read event/witnessed-at-stale-leader event/witnesses-rejected event/witness-declined
+    effect/probe-lost effect/probe-delayed effect/probe-doubled
+"""
+COMBINED_GATES: Mapping[Tier, tuple[str, ...]] = {
+    "core": (*GATES["core"], *_WITNESSES.split()),
+    "node": tuple(feature_gates()),
+}
 """The gates for seeds from `FIRST_COMBINED_SEED` on."""

@@ -17,6 +17,7 @@ from raftlog.core.membership import Membership
 from raftlog.core.message import AppendAccepted, Message
 from raftlog.core.persistent_state import HardState
 from raftlog.core.state.log import Log
+from raftlog.core.witnesses import Witnesses
 
 
 class Ballot(Protocol):
@@ -195,6 +196,16 @@ def read_sees_committed(node: NodeId, read: RequestId, index: Index, floor: Inde
     """Check that a linearizable read reflects `floor`, the index that was committed when the read began (I14)."""
     if index < floor:
         raise violation("I14", node, f"read {read} is released at {index}, {floor} was committed before it")
+
+
+def witnessed_read_sees_committed(witnesses: Witnesses, index: Index, floor: Index) -> None:
+    """Check that a read that all its witnesses have confirmed reflects `floor`, as any other read must (I14)."""
+    if index < floor:
+        raise violation(
+            "I14",
+            witnesses.leader,
+            f"serves a read at {index} with the witnesses {list(witnesses.nodes)}, {floor} was committed before it",
+        )
 
 
 # -- a leader's progress of its followers

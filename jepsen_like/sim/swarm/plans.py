@@ -67,6 +67,8 @@ def draw(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan:
     if tier == "node" and seed in SPREAD_SEEDS:
         return generate_spread_plan(seed, span)
     plan = generate_cluster_plan(seed, tier, span=span)
+    if tier == "core" and seed >= FIRST_COMBINED_SEED:
+        return _with_witnessed_reads(plan)
     if tier == "node" and seed >= FIRST_PLACEMENT_SEED and plan.random("access list").random() < 0.25:
         plan = msgspec.structs.replace(plan, access_list=True)
     if tier == "node" and has_maintenance(seed):
@@ -177,6 +179,18 @@ def later_faults(random: Random, names: tuple[str, ...], span: Micros) -> list[A
         random.sample(range(TIME_BEFORE_FAULTS, max(span, TIME_BEFORE_FAULTS + 3)), random.randint(1, 3))
     )
     return [draw_fault(kind, random, at, names) for at in times if at < span]
+
+
+def _with_witnessed_reads(plan: Plan) -> Plan:
+    """Return a core-tier plan with many reads that need no lease, of which some name witnesses."""
+    load = msgspec.structs.replace(
+        plan.workload,
+        witnessed=plan.random("witnessed share").choice((0.3, 0.6, 0.9)),
+        rate=max(plan.workload.rate, 20.0),
+        reads=max(plan.workload.reads, 0.6),
+        leases=min(plan.workload.leases, 0.3),
+    )
+    return msgspec.structs.replace(plan, workload=load)
 
 
 def _kinds(random: Random, tier: Tier) -> list[str]:

@@ -19,10 +19,12 @@ from jepsen_like.sim.core.clients.requests import (
     Request,
     Response,
 )
+from jepsen_like.sim.core.clients.witnessed_reads import WitnessedReads
 from jepsen_like.sim.core.context import CoreContext
 from jepsen_like.sim.core.nodes.requests import RequestHandler
 from jepsen_like.sim.core.registers import Command, encode
 from raftlog.core.ids import Index, Micros, NodeId
+from raftlog.core.witnesses import Witnesses
 
 Verb = Literal["read", "write", "cas"]
 BACKOFF: tuple[Micros, Micros] = (20_000, 100_000)
@@ -124,6 +126,7 @@ class Clients:
         self._padding = b"." * context.plan.workload.size
         self._timeout = context.plan.settings.election_timeout
         self._levels = context.plan.random("levels")
+        self._witnessed_reads = WitnessedReads(context, self._receive)
         self._serial = 0
         self._working = True
         self.outcomes = Outcomes(context, oracle)
@@ -210,12 +213,15 @@ class Clients:
             return
         now = self._timeline.now
         client.attempts += 1
-        node = self._choose_node(client, operation)
+        witnesses = self._choose_witnesses(client, operation)
+        node = self._choose_node(client, operation) if witnesses is None else witnesses.leader
         if client.attempts > operation.first_attempt:
             self._counts["event/retry" if operation.may_have_succeeded else "event/redirect"] += 1
         request = Request(
-            client.number, client.attempts, node, operation.key, operation.payload, operation.lease
+            client.number, client.attempts, node, operation.key, operation.payload, operation.lease, witnesses
         )
+        if witnesses is not None:
+            self._witnessed_reads.begin(request, witnesses)
         self._context.trace.note("try", client.number, client.attempts, node)
         link = self._network.link(client.name, self._context.hosts[node].name)
         if not link.cuts:
@@ -223,6 +229,12 @@ class Clients:
         self._timeline.at(
             min(now + self._timeout, operation.deadline), self._timed_out, client, operation, client.attempts
         )
+
+    def _choose_witnesses(self, client: Client, operation: Operation) -> Witnesses | None:
+        """Return the witnesses for an attempt, if any. The recovery phase uses ordinary reads."""
+        if operation.verb == "read" and not operation.lease and self._working:
+            return self._witnessed_reads.choose(client.number)
+        return None
 
     def _choose_node(self, client: Client, operation: Operation) -> NodeId:
         if client.home is not None and client.attempts == operation.first_attempt:
@@ -241,7 +253,7 @@ class Clients:
         link = self._network.link(self._context.hosts[request.host].name, f"c{request.client}")
         if not link.cuts:
             due = self._timeline.now + self._network.client_delay(link)
-            self._timeline.at(due, self._receive, request, answer)
+            self._timeline.at(due, self._witnessed_reads.receive, request, answer)
 
     def _receive(self, request: Request, answer: Response) -> None:
         client = self._clients[request.client]

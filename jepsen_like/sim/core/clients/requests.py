@@ -4,7 +4,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from raftlog.core.ids import Micros, NodeId
+from raftlog.core.ids import Index, Micros, NodeId
+from raftlog.core.witnesses import Witnesses
 
 
 class Request(msgspec.Struct, gc=False):
@@ -19,6 +20,9 @@ class Request(msgspec.Struct, gc=False):
     """The command to propose; None for a read."""
     lease: bool = False
     """Whether a leader may serve the read under its lease."""
+    witnesses: Witnesses | None = None
+    witnessed_index: Index | None = None
+    """The read index, which a leader sets if it relies on the witnesses."""
 
 
 class Done(msgspec.Struct, frozen=True):

@@ -55,6 +55,14 @@ class RequestHandler:
 
     def _read(self, process: Process, request: Request) -> None:
         context, host = self._context, process.host
+        if request.witnesses is not None:
+            index = request.witnessed_index = process.core.role.witnessed_index(request.witnesses)
+            if index is not None:
+                context.counts["event/witnessed-at-stale-leader"] += index < len(context.checks.safety.log)
+                process.released.append((index, request))
+                process.respond_to_released_reads(context.respond)
+                return
+            context.counts["event/witnesses-rejected"] += 1
         process.read_count += 1
         id = RequestId(Boot(host.id * 1_000_000 + process.boot), process.read_count)
         process.reads[id] = request
