@@ -74,6 +74,8 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     duplicates: int = 0
     proposals: int = 0
     reads: int = 0
+    witnessed_reads: bool = False
+    """Whether to check all witnessed reads that a path allows. These reads need no actions."""
     heartbeats: int = 0
     changes: tuple[tuple[str, ...], ...] = ()
     """The membership changes that a leader may be forced to make, such as `remove=n4`."""
@@ -97,6 +99,18 @@ def voters(*incoming: int, outgoing: tuple[int, ...] = (), learners: tuple[int, 
     members = tuple(Member(NodeId(id), f"n{id}", "", "") for id in ids)
     in_force, before, others = (tuple(map(NodeId, group)) for group in (incoming, outgoing, learners))
     return Membership(in_force, before, others, members)
+
+
+def _first_term(*, voting: tuple[int, ...], following: tuple[int, ...]) -> tuple[str, ...]:
+    """Return an opening in which `voting` elect n1, and `following` get its first heartbeat and its first entry."""
+    exchanges = (
+        ("n1@1 -> n{} vote last 0@0", voting),
+        ("n{}@1 -> n1 vote-answer yes", voting),
+        ("n1@1 -> n{} heartbeat round 1, commit 0", following),
+        ("n1@1 -> n{} append after 0@0: 1@1=no-op, commit 0", following),
+        ("n{}@1 -> n1 accepted up to 1", following),
+    )
+    return ("timeout n1", *(f"deliver {text.format(node)}" for text, nodes in exchanges for node in nodes))
 
 
 _CONTACT = (Heartbeat, HeartbeatAck)
@@ -347,6 +361,63 @@ SCOPES: dict[str, Scope] = {
             snapshots=2,
             crashes=1,
             lose=_CONTACT,
+        ),
+        Scope(
+            name="witnesses-elections",
+            about="Witnessed reads at n1 and at its successor, across a restart.",
+            membership=voters(1, 2, 3),
+            max_term=2,
+            max_log=3,
+            flights=5,
+            opening=_first_term(voting=(2,), following=(2, 3)),
+            timeouts=2,
+            proposals=1,
+            heartbeats=1,
+            crashes=1,
+            witnessed_reads=True,
+            lose=(HeartbeatAck,),
+        ),
+        Scope(
+            name="witnesses-learner",
+            about="Witnessed reads while a learner, which may be promoted, still follows a deposed leader.",
+            membership=voters(1, 2, 3, learners=(4,)),
+            max_term=2,
+            max_log=4,
+            flights=8,
+            opening=_first_term(voting=(2,), following=(2, 3, 4)),
+            timeouts=2,
+            changes=(("promote=n4",),),
+            asked=1,
+            crashes=1,
+            witnessed_reads=True,
+            lose=(HeartbeatAck,),
+        ),
+        Scope(
+            name="witnesses-changes",
+            about="Witnessed reads while an old or a new leader removes or demotes voters, itself included.",
+            membership=voters(1, 2, 3),
+            max_term=2,
+            max_log=4,
+            flights=6,
+            opening=_first_term(voting=(2,), following=(2, 3)),
+            timeouts=2,
+            changes=(("demote=n2", "demote=n3"), ("remove=n3",), ("remove=n1",)),
+            asked=1,
+            crashes=1,
+            witnessed_reads=True,
+            lose=(HeartbeatAck,),
+        ),
+        Scope(
+            name="witnesses-five-nodes",
+            about="Witnessed reads that need two witnesses, while n3 campaigns against the leader n1.",
+            membership=voters(1, 2, 3, 4, 5),
+            max_term=2,
+            max_log=2,
+            flights=10,
+            opening=(*_first_term(voting=(2, 3), following=(2, 3, 4, 5)), "timeout n3"),
+            timeouts=2,
+            witnessed_reads=True,
+            lose=(HeartbeatAck,),
         ),
     )
 }

@@ -16,6 +16,7 @@ from jepsen_like.sim.explore.nodes.node import Node
 from jepsen_like.sim.explore.nodes.step import first_node
 from jepsen_like.sim.explore.scope import Scope
 from jepsen_like.sim.explore.steps import Interner, StepCache, StepResult
+from jepsen_like.sim.explore.witnessed_reads import WitnessHistory, WitnessResponses
 from jepsen_like.sim.invariants import safety
 from jepsen_like.sim.verdict import Violation, violation
 from raftlog.core.entry import Entry
@@ -46,6 +47,7 @@ class History(msgspec.Struct, frozen=True):
     committed: tuple[tuple[Entry, Term], ...] = ()
     """The committed entries, each with the term of the first node that knew of the commit."""
     reads: tuple[Read, ...] = ()
+    witnesses: WitnessHistory = WitnessHistory()
 
     def after(self, step: StepResult, before: Node, node: Node, nodes: Sequence[Node]) -> "History":
         """Check one node's handling of an input against the history, and return the new history.
@@ -73,7 +75,7 @@ class History(msgspec.Struct, frozen=True):
             self._check_quorum(before, node, nodes)
         elif committed and step.truncated:
             _check_last_kept(committed[-1][0], nodes)
-        return History(leaders, committed, self._reads_after(step, before, node))
+        return History(leaders, committed, self._reads_after(step, before, node), self.witnesses)
 
     def _check_leader(self, node: Node) -> None:
         """Check that a new leader is the first of its term and has all committed entries (I1, I4, I10)."""
@@ -138,6 +140,11 @@ class StateSpace:
         self._histories = Interner[History]()
         self._checked_pairs: set[tuple[int, int]] = set()
         """The pairs of node states that have already passed the pairwise checks."""
+        self._responses = Interner[WitnessResponses]()
+        self._responses_of: dict[int, int] = {}
+        """The number of each node state's `WitnessResponses`."""
+        self._witnessed_histories: dict[tuple[int, ...], int] = {}
+        """The next history, by the numbers of a history and of all nodes' responses."""
         self._budget = budgets(scope)
         self.opening_actions: list[Action] = []
         """The actions of the scope's opening."""
@@ -286,6 +293,8 @@ class StateSpace:
                 if step.adds_history:
                     history = self._history_after(history, self.steps.nodes[state[place]], node, step, nodes)
                 self._check_pairs(step.node, nodes)
+                if self.scope.witnessed_reads:
+                    history = self._history_with_witnesses(history, nodes)
             except Violation as violation:
                 raise BrokenInvariant(code, violation) from violation
         if len(node.log) > self.scope.max_log:
@@ -304,6 +313,22 @@ class StateSpace:
     ) -> int:
         everyone = [self.steps.nodes[at] for at in nodes]
         return self._history(self._histories.values[number].after(step, before, node, everyone))
+
+    def _history_with_witnesses(self, number: int, nodes: tuple[int, ...]) -> int:
+        """Add the nodes' current responses to witnessed reads to a history, and check those reads."""
+        for at in nodes:
+            if at not in self._responses_of:
+                responses = WitnessResponses.of(self.steps.nodes[at], self.scope.nodes)
+                self._responses_of[at] = self._responses.number(responses, responses)
+        key = (number, *(self._responses_of[at] for at in nodes))
+        if key not in self._witnessed_histories:
+            history = self._histories.values[number]
+            current = [self._responses.values[at] for at in key[1:]]
+            witnesses = history.witnesses.after(current, len(history.committed))
+            self._witnessed_histories[key] = self._history(
+                msgspec.structs.replace(history, witnesses=witnesses)
+            )
+        return self._witnessed_histories[key]
 
     def _check_pairs(self, number: int, nodes: tuple[int, ...]) -> None:
         """Check a changed node against every other node, skipping pairs that have passed before."""
