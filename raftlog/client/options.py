@@ -31,9 +31,12 @@ class ClientLimits:
     spread: int = 4_096
     """How far a session's sequence numbers may run ahead of its oldest unanswered command."""
     ping_after: float = 1.0
-    """Seconds of silence, with calls in flight, after which the client pings the node."""
+    """Seconds of silence, with calls in flight, after which the client pings the node.
+
+    If the ping gets no response, the client asks other nodes whether they know a newer leader.
+    """
     silence_timeout: float = 3.0
-    """Seconds of silence, with calls in flight, after which the client tries another node.
+    """Seconds of silence, with calls in flight, after which the client tries another node in any case.
 
     Placed state machines use two thirds of this time, and half of `ping_after`.
     """

@@ -38,6 +38,8 @@ IDLE_SECONDS = 30.0
 """How long a stream stays open after its last witnessed read."""
 _CHECK_SECONDS = 1.0
 """The interval at which idle and silent streams are closed, and the min time between two dials of one address."""
+_MIN_BLOCKING_LINKS = 4
+"""The limit of blocking links to one node if `ClientLimits.blocking_links` is lower, which counts per group."""
 
 
 class ProbeStreams:
@@ -90,8 +92,8 @@ class ProbeStream:
         self._ended = asyncio.Event()
         self._dial_timeout: asyncio.Timeout | None = None
         self._wants_blocking = asyncio.Event()
-        self.blocking: BlockingProbes | None = None
-        """The direct connection for callers' threads, once `request_blocking` has succeeded."""
+        self._blocking: tuple[BlockingProbes, ...] = ()
+        """The direct connections for callers' threads. Only the event loop replaces the tuple."""
         self.is_responsive = False
         """Set by each report, and cleared by whoever has waited for a report in vain."""
         self.keep_until = 0.0
@@ -114,11 +116,18 @@ class ProbeStream:
             self._unsent.append((group, on_report))
             self._has_unsent.set()
 
-    def request_blocking(self) -> None:
-        """Open `blocking` in the background, if the node offers a direct connection. Thread-safe."""
+    def ask_blocking(self, group: GroupId) -> "BlockingProbes | None":
+        """Send a probe from a caller's thread, and return the borrowed connection.
+
+        If no connection is free, return None, and open a further connection in the background.
+        """
+        for link in self._blocking:
+            if link.try_ask(group):
+                return link
         if not self._wants_blocking.is_set():
             with suppress(RuntimeError):  # the client has closed
                 self._loop.call_soon_threadsafe(self._wants_blocking.set)
+        return None
 
     def end(self) -> None:
         """Fail the unanswered probes, and make `run` return. Idempotent."""
@@ -149,7 +158,7 @@ class ProbeStream:
 
     async def _use_link(self, link: Link) -> None:
         async with asyncio.TaskGroup() as tasks:
-            loops = self._send(link), self._receive(link), self._watch(), self._keep_blocking_link()
+            loops = self._send(link), self._receive(link), self._watch(), self._keep_blocking_links()
             running = [tasks.create_task(loop) for loop in loops]
             await self._ended.wait()
             await close_quickly(link)
@@ -201,26 +210,34 @@ class ProbeStream:
             elif not self._is_used and self._loop.time() >= self.keep_until:
                 self.end()
 
-    async def _keep_blocking_link(self) -> None:
-        dialer = self._dialer
-        await self._wants_blocking.wait()
-        while isinstance(dialer, BlockingDialer):
-            if not dialer.reaches_directly(self.address):
-                await asyncio.sleep(_CHECK_SECONDS)
-                continue
-            try:
-                link, stream = await dialer.dial_blocking(self.address)
-            except (LinkBroken, BadTlsFiles):
-                await asyncio.sleep(IDLE_SECONDS)
-                continue
-            try:
-                blocking = self.blocking = BlockingProbes(link, self._loop.time)
-                while not blocking.is_abandoned:  # noqa: ASYNC110 - an interrupted thread sets no event
-                    await asyncio.sleep(_CHECK_SECONDS)
-            finally:
-                self.blocking = None
+    async def _keep_blocking_links(self) -> None:
+        """Open a blocking link whenever a thread has found none free, and close the links that threads abandoned."""
+        dialer, limit = self._dialer, max(self._limits.blocking_links, _MIN_BLOCKING_LINKS)
+        admitted_by: dict[BlockingProbes, Link] = {}
+
+        async def close(links: Sequence[BlockingProbes]) -> None:
+            self._blocking = tuple(link for link in self._blocking if link not in links)
+            for link in links:
                 link.shut_down()
-                await stream.close()
+                await admitted_by.pop(link).close()
+
+        try:
+            while isinstance(dialer, BlockingDialer):
+                await self._wants_blocking.wait()
+                await close([link for link in self._blocking if link.is_abandoned])
+                if len(self._blocking) >= limit or not dialer.reaches_directly(self.address):
+                    await asyncio.sleep(_CHECK_SECONDS / 10)
+                else:
+                    try:
+                        link, stream = await dialer.dial_blocking(self.address)
+                    except (LinkBroken, BadTlsFiles):
+                        await asyncio.sleep(IDLE_SECONDS)
+                    else:
+                        admitted_by[BlockingProbes(link, self._loop.time)] = stream
+                        self._blocking = tuple(admitted_by)
+                self._wants_blocking.clear()
+        finally:
+            await close(list(admitted_by))
 
 
 class BlockingProbes:
@@ -232,6 +249,7 @@ class BlockingProbes:
 
     def __init__(self, link: BlockingLink, time: Callable[[], float]) -> None:
         self._link = link
+        self.shut_down = link.shut_down
         self._time = time
         self._free = [True]
         """Has one item while the connection is not borrowed. A signal handler could deadlock on a lock."""

@@ -349,6 +349,8 @@ class Replica:
         """Answer or queue a linearizable read without a heartbeat round. Return False if the read needs that round."""
         if self._reads.full or (index := self.raft.role.witnessed_index(witnesses)) is None:
             return False
+        if self._failpoints.armed:  # the failpoints of reads lie on the ordinary path
+            return False
         self.counts.witnessed_reads += 1
         self._reads.add_witnessed(index, done, self.raft.state.now)
         if self._reads:

@@ -4,6 +4,7 @@
 - `ordered_engine`: `OrderedEngine`, the engine of a pipeline.
 - `blocking_attempts`: the first attempt of a blocking call, in the caller's own thread.
 - `connection`: dialing, failure detection and moving to the leader.
+- `witnessed_reads`: linearizable reads in one round trip.
 - `session`: opening, renewing and closing the session, and its sequence numbers.
 - `pending_calls`, `queues`: unresolved calls, and the queues that hold them.
 - `retries`, `expiry`: the retry policy, and call deadlines.

@@ -154,12 +154,8 @@ class WitnessedReads:
         """Probe the witnesses from a caller's thread. Return None if the read must be an ordinary read."""
         if (choice := self.usable_choice(now := self.loop.time())) is None:
             return None
-        asked: list[BlockingProbes] = []
-        for witness in choice.witnesses:
-            if (link := witness.stream.blocking) is None:
-                witness.stream.request_blocking()
-            elif link.try_ask(self._reader.group):
-                asked.append(link)
+        group = self._reader.group
+        asked = [link for witness in choice.witnesses if (link := witness.stream.ask_blocking(group))]
         round_ = BlockingRound(self, choice, asked, now)
         if len(asked) == len(choice.witnesses):
             return round_

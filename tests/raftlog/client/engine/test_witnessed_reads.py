@@ -1,0 +1,209 @@
+"""Reads in one round trip, their fallbacks, and the search for a silent leader's successor, in virtual time."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from raftlog import CallFailed, Level
+from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES
+from raftlog.client.probes import IDLE_SECONDS
+from raftlog.testing.network import NetworkConditions
+from statemachines.kv import KeyValue
+from statemachines.sql import Sql
+from statemachines.sql.transaction_steps import Step, Transaction
+from tests.support.cluster import client_of, cluster_test, leader_of, node_of, run_cluster, wait_for_leader
+
+TRIP = 0.02
+OPTIONS = {"machine": KeyValue, "weather": NetworkConditions(delay=(10_000, 10_000))}
+
+
+async def trips(world, client):
+    began = world.loop.time()
+    await client.call(KeyValue.get, "key")
+    return round((world.loop.time() - began) / TRIP)
+
+
+async def many_trips(world, client, count=60):
+    return [await trips(world, client) for _ in range(count)]
+
+
+@asynccontextmanager
+async def reader_of(world, **options):
+    async with client_of(world, "reader", [leader_of(world)], **options) as client:
+        await client.call(KeyValue.put, "key", b"old")
+        await many_trips(world, client)
+        yield client
+
+
+def probed_hosts(world, client):
+    streams = client._running_router()._probes._streams
+    return [host for host in world.hosts if (each := streams.get(f"{host.name}:2")) and not each.has_ended]
+
+
+def followers(world):
+    return [host for host in world.hosts if host is not leader_of(world)]
+
+
+async def depose_unnoticed(world):
+    """Let the other nodes elect a leader, while the old leader goes on believing that it leads."""
+    old, others = leader_of(world), followers(world)
+    node_of(old).replica(0).raft.role._in_contact = lambda node: True
+    world.network.isolate(old.name, [host.name for host in others])
+    return await wait_for_leader(world, among=others)
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5])
+def test_a_read_takes_one_round_trip(nodes):
+    async def scenario(world):
+        async with reader_of(world) as client:
+            assert set(await many_trips(world, client)) == {1}
+            assert set(await asyncio.gather(*(trips(world, client) for _ in range(300)))) == {1}
+            assert len(probed_hosts(world, client)) == nodes // 2
+            await asyncio.sleep(IDLE_SECONDS + 2)
+            assert not probed_hosts(world, client)
+            assert (await many_trips(world, client))[-1] == 1
+
+    run_cluster(scenario, nodes=nodes, **OPTIONS)
+
+
+@cluster_test(**OPTIONS)
+async def test_clients_that_would_gain_nothing_open_no_stream(world):
+    async with client_of(world, "reader") as client:
+        for _ in range(3):
+            await many_trips(world, client, READS_BEFORE_WITNESSES - 1)
+            await many_trips(world, client.at(Level.LEASE))
+            await asyncio.sleep(IDLE_SECONDS)
+        assert not client._running_router()._probes._streams
+    async with reader_of(world, follow=False) as client:
+        assert await trips(world, client) == 2
+
+
+@cluster_test(**OPTIONS)
+async def test_a_silent_witness_delays_one_read(world):
+    async with reader_of(world) as client:
+        (witness,) = probed_hosts(world, client)
+        world.network.isolate("reader", [witness.name])
+        first, *later = await many_trips(world, client, 200)
+        assert (first, max(later), later[-1]) == (6, 2, 1)
+
+
+@cluster_test(**OPTIONS)
+async def test_witnesses_that_become_slower_than_the_leader_are_dropped(world):
+    async with reader_of(world) as client:
+        for host in followers(world):
+            world.network.slow("reader", host.name, 40_000)
+        assert (await many_trips(world, client, 32))[0] == 3
+        assert set(await many_trips(world, client, 300)) == {2}
+
+
+@cluster_test(**OPTIONS)
+async def test_crowded_followers_decline(world):
+    async with reader_of(world) as client:
+        for host in followers(world):
+            host.server.context.connections.add_port(lambda: 2048)
+        assert set((await many_trips(world, client))[1:]) == {2}
+
+
+@cluster_test(**OPTIONS)
+async def test_a_crowded_leader_makes_no_offer(world):
+    leader_of(world).server.context.connections.add_port(lambda: 2048)
+    async with reader_of(world) as client:
+        assert not client._running_router()._probes._streams
+
+
+@pytest.mark.parametrize("field", ["cluster_id", "group", "node", "term", "leader"])
+def test_only_the_exact_confirmation_counts(field):
+    async def scenario(world):
+        async with reader_of(world) as client:
+            node = node_of(*probed_hosts(world, client))
+            report = node.report_leader(0)
+            change = {field: 99}
+            if field != "cluster_id":
+                change = {"confirmation": replace(report.confirmation, **change)}
+            with patch.object(node, "report_leader", return_value=replace(report, **change)):
+                assert await trips(world, client) == 3
+
+    run_cluster(scenario, **OPTIONS)
+
+
+@cluster_test(**OPTIONS)
+async def test_the_result_of_a_deposed_leader_is_discarded(world):
+    async with reader_of(world) as client:
+        counts = node_of(leader_of(world)).replica(0).counts
+        async with client_of(world, "writer", [await depose_unnoticed(world)]) as writer:
+            await writer.call(KeyValue.put, "key", b"new")
+        before = counts.witnessed_reads
+        reading = asyncio.create_task(client.call(KeyValue.get, "key"))
+        await asyncio.sleep(0.5)
+        assert counts.witnessed_reads == before + 1
+        world.network.heal()
+        assert (await reading).value == b"new"
+
+
+@cluster_test(**OPTIONS | {"machine": Sql})
+async def test_a_transaction_does_not_return_to_the_snapshot_of_a_discarded_read(world):
+    old, transaction = leader_of(world), Transaction(1, 0)
+    async with client_of(world, "reader", [old]) as client:
+        await client.call(Sql.transact, Transaction(2, 0), [Step("create table t (x)")])
+        for _ in range(60):
+            await client.call(Sql.leave, 0)
+        async with client_of(world, "writer", [await depose_unnoticed(world)]) as writer:
+            await writer.call(Sql.transact, Transaction(3, 0), [Step("insert into t values (1)")])
+        world.network.cut(old.name, "reader")
+        await client.call(Sql.step, transaction, 0, Step("select 1"))  # runs at both leaders
+        world.network.heal()
+        async with client_of(
+            world, "back", [old], follow=False, level=Level.at_least(client.reflected)
+        ) as back:
+            answer = await back.call(Sql.step, transaction, 1, Step("select x from t"))
+        assert len(answer.rows) == 1
+
+
+@cluster_test(**OPTIONS)
+async def test_a_withheld_result_keeps_its_position_and_its_deadline(world):
+    async with reader_of(world) as client:
+        _, position = await client.call_with_position(KeyValue.get, "key")
+        world.network.slow(probed_hosts(world, client)[0].name, "reader", 55_000)
+        reading = asyncio.create_task(client.call_with_position(KeyValue.get, "key"))
+        await asyncio.sleep(0.002)
+        await client.call(KeyValue.put, "key", b"new")
+        assert not reading.done()
+        found, read_at = await reading
+        assert (found.value, read_at) == (b"old", position)
+        world.network.isolate("reader", [host.name for host in followers(world)])
+        with pytest.raises(CallFailed):
+            await client.options(deadline=0.03).call(KeyValue.get, "key")
+        assert (await client.call(KeyValue.get, "key")).value == b"new"
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_writer_leaves_a_silent_leader_once_another_is_elected(seed):
+    async def scenario(world):
+        async with client_of(world, "writer", [leader_of(world)]) as client:
+            await client.call(KeyValue.increment, "n")
+            others = followers(world)
+            world.network.isolate(leader_of(world).name, ["writer", *(host.name for host in others)])
+            writing = asyncio.create_task(client.call(KeyValue.increment, "n"))
+            await wait_for_leader(world, among=others)
+            async with asyncio.timeout(0.4):
+                assert await writing == 2
+
+    run_cluster(scenario, seed=seed, **OPTIONS)
+
+
+@cluster_test(**OPTIONS)
+async def test_a_reader_learns_of_the_new_leader_from_its_witness(world):
+    async with reader_of(world) as client:
+        world.network.isolate(leader_of(world).name, ["reader"])
+        await depose_unnoticed(world)
+        assert await trips(world, client) * TRIP < 0.3
+
+
+@cluster_test(**OPTIONS)
+async def test_a_client_stays_with_a_slow_leader_that_still_leads(world):
+    async with reader_of(world) as client:
+        world.network.slow(leader_of(world).name, "reader", 2_000_000)
+        assert await trips(world, client) == 101
