@@ -86,6 +86,8 @@ from raftlog.util.event_loop import future_of_callback
 
 MAX_DEFERRED_ENTRIES: Final = 16
 """The max number of committed entries that a follower leaves unapplied in order to apply them as a batch."""
+_ORDINARY_READ_FAILPOINTS: Final = ("reads.before_ask", "reads.before_release", "reads.before_answer")
+"""The failpoints that a witnessed read would bypass."""
 
 
 class Replica:
@@ -349,7 +351,7 @@ class Replica:
         """Answer or queue a linearizable read without a heartbeat round. Return False if the read needs that round."""
         if self._reads.full or (index := self.raft.role.witnessed_index(witnesses)) is None:
             return False
-        if self._failpoints.armed:  # the failpoints of reads lie on the ordinary path
+        if self._failpoints.armed and any(map(self._failpoints.has_rule, _ORDINARY_READ_FAILPOINTS)):
             return False
         self.counts.witnessed_reads += 1
         self._reads.add_witnessed(index, done, self.raft.state.now)

@@ -2,6 +2,8 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from pathlib import Path
+from tempfile import mkdtemp
 from unittest.mock import patch
 
 import pytest
@@ -11,6 +13,7 @@ from raftlog import CallFailed, Level
 from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES
 from raftlog.client.probes import IDLE_SECONDS
 from raftlog.testing.network import NetworkConditions
+from raftlog.testing.server import SimPorts
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
 from statemachines.sql.transaction_steps import Step, Transaction
@@ -143,6 +146,13 @@ async def test_the_result_of_a_deposed_leader_is_discarded(world):
         assert (await reading).value == b"new"
 
 
+@pytest.fixture
+def databases_in_files(monkeypatch, tmp_path):
+    """Only a database in a file has snapshots."""
+    monkeypatch.setattr(SimPorts, "scratch", lambda *_: Path(mkdtemp(dir=tmp_path)))
+
+
+@pytest.mark.usefixtures("databases_in_files")
 @cluster_test(**OPTIONS | {"machine": Sql})
 async def test_a_transaction_does_not_return_to_the_snapshot_of_a_discarded_read(world):
     old, transaction = leader_of(world), Transaction(1, 0)
