@@ -6,7 +6,7 @@ import tempfile
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import IO, Any, Final, Protocol, get_args
+from typing import IO, Final, Protocol
 
 import msgspec
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
@@ -29,7 +29,7 @@ class RowChecks(Protocol):
 
     def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None: ...
 
-    def check_defaults(self, annotation: Any, old: bytes) -> None: ...
+    def has_changed_defaults(self, table: str) -> bool: ...
 
     def check_key(self, place: str, old: bytes, new: bytes) -> None: ...
 
@@ -60,11 +60,9 @@ class TableTakeover:
         assert machine._state is not None, f"{name} is a table"
         store.store_standing()
         place, table, hint = f"{machine.name}.{name}", store.tables[name], machine._state.saved_types[name]
-        _, row_hint = get_args(hint)
 
         def convert(packed: bytes, old: bytes) -> bytes:
             key, value, new = convert_row(table.type, packed, old)
-            checks.check_defaults(row_hint, old)
             checks.check_row(place, key, value, old, new)
             return new
 
@@ -75,7 +73,7 @@ class TableTakeover:
             )
         else:
             head, rows = saved
-            if not needs_conversion(table.type, head.signature):
+            if not needs_conversion(table.type, head.signature) and not checks.has_changed_defaults(name):
                 table.rows.load_packed(rows.packed, head.totals)
                 return
             batches = rows

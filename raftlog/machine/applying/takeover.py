@@ -5,7 +5,7 @@ checks only the rows of dicts, lists and tables whose bytes have changed. Tables
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
 
@@ -16,7 +16,8 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable
-from raftlog.machine.applying.stored_names import ChangedDefaults, MovedNames
+from raftlog.machine.applying.stored_defaults import ChangedDefaults
+from raftlog.machine.applying.stored_names import MovedNames
 from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
@@ -92,7 +93,7 @@ class Takeover:
         self._writer: tuple[int, StoredNames] | None = None
         """The class version and the names of the code that has written the remembered rows."""
         self._moved: MovedNames | None = None
-        self._defaults: ChangedDefaults | None = None
+        self._defaults: ChangedDefaults
         self._dropped: dict[str, None] = {}
         self._affected: set[str] = set()
         self._table = ""
@@ -120,17 +121,19 @@ class Takeover:
             () if head.deployment is None else head.deployment.names,
         )
         if writer != self._writer:
+            self._defaults = applier.run_isolated(
+                ChangedDefaults, names, applier.class_versions.newest, version
+            )
             self._writer, self._rows, self._tables = writer, {}, None
             self._moved = MovedNames(names, applier.class_versions.newest) if names else None
-            self._defaults = ChangedDefaults(names, applier.class_versions.newest) if names else None
         saving = unwrapped_class(applier.class_versions.class_at(version))._state
         with ExitStack() as on_failure:
             on_failure.callback(setattr, self, "_tables", None)
             if saving is not None and saving.by_name:
                 state = self._restore_by_name(pieces, saving, on_failure, is_rehearsal=is_rehearsal)
-            elif saving is not None and self._defaults:
+            elif saving is not None and any(map(self._defaults.affects, saving.names)):
                 state = self._rebuild(pieces := list(pieces), on_failure)
-                applier.run_isolated(self._check_composed_defaults, pieces, saving)
+                applier.run_isolated(self._check_composed_defaults, pieces)
             else:  # only the class knows what its bytes mean
                 state = self._rebuild(pieces, on_failure)
             applier.run_isolated(self._check_meaning, state)
@@ -142,7 +145,7 @@ class Takeover:
         on_failure.callback(discard_machine, state.machine)
         return state
 
-    def _check_composed_defaults(self, pieces: Iterable[bytes | SharedFile], saving: ClassState) -> None:
+    def _check_composed_defaults(self, pieces: Iterable[bytes | SharedFile]) -> None:
         """Check the attributes that a class adds to base classes which save themselves."""
         reader = StreamReader(pieces)
         extension = reader.head().extension
@@ -151,8 +154,7 @@ class Takeover:
         is_composed, chunks = detect_composed(reader.parts())
         if content := extension or (b"".join(chunks) if is_composed else b""):
             for name, old in _attributes_in(content).items():
-                if name in saving.saved_types:
-                    self.check_defaults(saving.saved_types[name], old)
+                self._lose_if(self._defaults.find_in_attribute(name, old))
 
     def _check_meaning(self, state: RestoredState) -> None:
         """Check that the class decodes pending timers and unhandled events, and reads no name as another."""
@@ -162,17 +164,15 @@ class Takeover:
             if problem := machine.check(timer.call):
                 self._lose(f"a pending timer would fail: {problem}")
             elif isinstance(machine, Machine):
-                try:
-                    values.append(call := machine._commands.decode(timer.call))
-                except USER_ERRORS:  # the call lacks arguments whose defaults are added later
-                    continue
-                self.check_defaults(type(call), timer.call)
+                self._lose_if(self._defaults.find_in_call(timer.call))
+                with suppress(*USER_ERRORS):  # the call lacks arguments whose defaults are added later
+                    values.append(machine._commands.decode(timer.call))
         for name, handler in handlers_of(newest).items():
             decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
             for event in queue.events if (queue := state.tables.outbox.queues.get(name)) else ():
                 if event.kind not in decoders:
                     continue
-                self.check_defaults(handler.kinds[event.kind], event.body)
+                self._lose_if(self._defaults.find_in_event(event.kind, event.body))
                 try:
                     values.append(decoders[event.kind](event.body))
                 except USER_ERRORS as error:
@@ -182,8 +182,8 @@ class Takeover:
         self._check_names(values)
 
     def _check_names(self, values: Iterable[object]) -> None:
-        if self._moved is not None and (problem := self._moved.find(values)):
-            self._lose(f"a stored {problem}")
+        if self._moved is not None:
+            self._lose_if(self._moved.find(values))
 
     def _restore_by_name(
         self,
@@ -269,14 +269,14 @@ class Takeover:
 
     def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None:
         """Check a row of the table at `place`, whose value was stored as `old` and will be stored as `new`."""
+        self._lose_if(self._defaults.find_in_row(self._table, key, old))
         if new is not old:
             self._compare_values(_decode(old), _decode(new), value, f"{place}[...]")
         self._check_names((key, value))
 
-    def check_defaults(self, annotation: Any, old: bytes | msgspec.Raw) -> None:
-        """Check that no object in the other code's bytes lacks a field whose default has changed."""
-        if self._defaults and (problem := self._defaults.find(annotation, old)):
-            self._lose(f"a stored {problem}")
+    def has_changed_defaults(self, table: str) -> bool:
+        """Return whether a table's rows need `check_row` even if its signature, which lacks most defaults, is equal."""
+        return self._defaults.affects(table)
 
     def check_key(self, place: str, old: bytes, new: bytes) -> None:
         """Check a key of a dict that the table at `place` encodes differently."""
@@ -345,7 +345,7 @@ class Takeover:
             if name not in new:
                 self._drop(path)
                 continue
-            self.check_defaults(machine._state.saved_types[name], before)
+            self._lose_if(self._defaults.find_in_attribute(name, before))
             if before != new[name]:
                 self._compare_values(_decode(before), _decode(new[name]), getattr(machine, name, None), path)
 
@@ -380,6 +380,10 @@ class Takeover:
                 self._lose(f"{path} would keep only {len(new):,} of its {len(old):,} items")
         elif old == old:
             self._lose(f"{path} would change from {_shown(old)} to {_shown(new)}")
+
+    def _lose_if(self, finding: str) -> None:
+        if finding:
+            self._lose(f"a stored {finding}")
 
     def _lose(self, problem: str) -> None:
         if not self._accepts_loss:

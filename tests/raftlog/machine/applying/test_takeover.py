@@ -11,12 +11,15 @@ import msgspec
 import pytest
 from pydantic import create_model
 
-from raftlog import Context, Machine, Table, command
+from raftlog import Context, Event, Machine, Table, command, handler
 from raftlog.core.deployment import Switch, encode_record
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.stored_names import stored_names
 from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.calls import encode_call
+from raftlog.machine.event import Emitted
+from raftlog.machine.outbox import Declaration
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from statemachines.kv import KeyValue
 from tests.support.codes import code_named
@@ -73,7 +76,7 @@ def old() -> Applier:
 
 
 def deployed(machine: type[Machine], log: Log) -> Applier:
-    applier = Applier(machine, code=code_named("Old"))
+    applier = Applier(machine, code=code_named("Old"), versions=Versions(LEVEL, 1))
     applier.apply(log.no_op(encode_record(Switch(None, (), applier.code, stored_names(machine)))))
     return applier
 
@@ -204,6 +207,116 @@ def test_a_row_of_a_table_keeps_its_omitted_default(mapping):
     old.machine.rows["a"] = before()
     with pytest.raises(StateLost, match=r"Loan\.rate would change"):
         take_over(old, bank(loan(2, slots=True), mapping))
+
+
+def sparse(name: str, default: object, hint: object = int, **options: object) -> type:
+    return msgspec.defstruct(name, [("rate", hint, default)], omit_defaults=True, **options)
+
+
+RESHAPED = {
+    "renamed": lambda rate: tuple[sparse("Credit", rate), sparse("Loan", 2)],
+    "moved": lambda rate: tuple[sparse("Loan", rate, module="c"), sparse("Loan", 2, module="b")],
+    "swapped": lambda rate: tuple[sparse("Loan", rate, module="b"), sparse("Loan", 2, module="a")],
+    "in a NamedTuple": lambda rate: NamedTuple("Pair", a=sparse("Credit", rate) | None, b=loan(2)),
+}
+
+
+@pytest.mark.parametrize("mapping", [dict, Table])
+@pytest.mark.parametrize("after", RESHAPED.values(), ids=RESHAPED)
+def test_defaults_are_compared_by_place_and_not_by_class_name(after, mapping):
+    first, second = sparse("Loan", 1, module="a"), sparse("Loan", 2, module="b")
+    old = deployed(bank(tuple[first, second], mapping), Log())
+    old.machine.rows["a"] = first(), second()
+    assert [each.rate for each in take_over(old, bank(after(1), mapping)).state.machine.rows["a"]] == [1, 2]
+    with pytest.raises(StateLost, match=r"\.rate would change"):
+        take_over(old, bank(after(2), mapping))
+
+
+def test_only_the_stored_alternative_of_a_union_must_keep_its_default():
+    first, second = sparse("A", 1, tag=1), sparse("B", 2, tag=2)
+    old = deployed(bank(list[first | second]), Log())
+    old.machine.rows["a"] = [first()]
+    take_over(old, bank(list[sparse("C", 3, tag=2) | first]))
+    with pytest.raises(StateLost, match=r"C\.rate would change"):
+        take_over(old, bank(tuple[second | sparse("C", 2, tag=1)]))
+
+
+@pytest.mark.parametrize("mapping", [dict, Table])
+@pytest.mark.parametrize("default", [[], msgspec.UNSET])
+def test_an_omitted_empty_default_must_stay(mapping, default):
+    before = sparse("Loan", default, list[int])
+    after = sparse("Loan", msgspec.field(default_factory=lambda: [1]), list[int])
+    old = deployed(bank(before, mapping), Log())
+    old.machine.rows["a"] = before()
+    with pytest.raises(StateLost, match=r"Loan\.rate would change"):
+        take_over(old, bank(after, mapping))
+
+
+def test_an_array_like_struct_stores_its_defaults_despite_omit_defaults():
+    old = deployed(bank(before := sparse("Loan", 1, array_like=True)), Log())
+    old.machine.rows["a"] = before()
+    assert take_over(old, bank(sparse("Loan", 2, array_like=True))).state.machine.rows["a"].rate == 1
+
+
+@pytest.mark.parametrize("omits", [False, True])
+def test_a_default_can_change_after_a_deployment_that_stores_it(omits):
+    def storing(rate: int) -> type[Machine]:
+        return (
+            bank(msgspec.defstruct("Loan", [("rate", int, rate)])) if omits else bank(loan(rate), atomic=True)
+        )
+
+    old = deployed(bank(before := sparse("Loan", 1) if omits else loan(1)), Log())
+    old.machine.rows["a"] = before() if omits else object.__new__(before)
+    between = deployed(storing(1), Log())
+    taken = take_over(old, type(between.machine)).state.machine
+    between.machine.restore(taken.write(taken.capture()), 1)
+    assert take_over(between, storing(2)).state.machine.rows["a"].rate == 1
+
+
+def test_the_defaults_of_a_predecessor_count_until_the_migration():
+    def migrating(predecessor: type[Machine]) -> type[Machine]:
+        class Bank(bank(sparse("Loan", 2)), predecessor=predecessor):
+            version = 2
+
+            def migrate(self, old) -> None: ...
+
+        return Bank
+
+    old = deployed(migrating(bank(before := sparse("Loan", 1))), Log())
+    old.machine.rows["a"] = before()
+    take_over(old, migrating(bank(sparse("Credit", 1))))
+    with pytest.raises(StateLost, match=r"Credit\.rate would change"):
+        take_over(old, migrating(bank(sparse("Credit", 2))))
+
+
+@pytest.mark.parametrize(
+    "define, lacking, complete",
+    [
+        (partial(msgspec.defstruct, bases=(Event,)), [], [1]),
+        (partial(msgspec.defstruct, bases=(Event,), omit_defaults=True), [], [1]),
+        (make_dataclass, {}, {"rate": 1}),
+        (partial(make_dataclass, slots=True), {}, {"rate": 1}),
+    ],
+)
+def test_an_unhandled_event_keeps_the_default_of_a_newer_field(define, lacking, complete):
+    def lender(rate: int) -> type[Machine]:
+        kind = define("Lent", [("rate", int, rate)])
+
+        class Bank(Machine, emits=[kind]): ...
+
+        @handler(Bank)
+        async def notify(event: kind) -> None: ...
+
+        return Bank
+
+    old = deployed(lender(1), Log())
+    old.outbox.declare("cluster", [Declaration("notify", ("Lent",), 10)])
+    old.outbox.add_events([Emitted(1, 0, 0, "Lent", "", msgspec.msgpack.encode(complete))], 0)
+    take_over(old, lender(2))
+    old.outbox.add_events([Emitted(1, 0, 1, "Lent", "", msgspec.msgpack.encode(lacking))], 0)
+    take_over(old, lender(1))
+    with pytest.raises(StateLost, match=r"Lent\.rate would change"):
+        take_over(old, lender(2))
 
 
 def test_an_argument_of_a_pending_timer_keeps_its_omitted_default():

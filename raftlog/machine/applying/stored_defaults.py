@@ -1,0 +1,275 @@
+"""Finds stored objects that lack a field whose default has changed.
+
+An object lacks a field if the field is newer than the object, is `UNSET`, or falls under `omit_defaults`. A switch
+records the defaults by their place in the data: below an attribute, a command or an event, along the stored keys and
+positions. The next code decodes by the same places, so the names and modules of its classes do not matter.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import cycle
+from typing import Any, TypeAlias
+
+import msgspec
+from msgspec import NODEFAULT, Raw
+from msgspec import inspect as shapes
+from xxhash import xxh3_64_hexdigest
+
+from raftlog.core.deployment import StoredNames
+from raftlog.machine.division import unwrapped_class
+from raftlog.machine.handler import handlers_of
+from raftlog.machine.saving.plain_data import split_map
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
+from raftlog.machine.values.codec import STATE, TYPE_KEY, UnionCodec, codec_of, map_head
+from raftlog.machine.values.nodes import OBJECT_TYPES, children, unwrapped
+from raftlog.machine.values.type_tree import type_tree
+
+_LABEL = "=defaults"
+"""The entry of `StoredNames` that holds the record."""
+_ITEMS, _KEYS = "*", "key"
+"""The steps to any item or value of a container, and to any key. Other steps are a position, or "." and a key."""
+_EMPTY_FACTORIES = (list, dict, set, frozenset, tuple, bytearray)
+"""The factories that are recorded. No encoder omits the result of any other factory, which may vary."""
+_Search: TypeAlias = Callable[[bytes | Raw], str]
+"""Describes the first affected object in an encoded value, or returns "". Data of another type has no such object."""
+_Layout: TypeAlias = tuple[str, ...]
+"""The ids of the shapes of a type's alternatives. Alternatives that contain no default are left out."""
+_encode = msgspec.msgpack.encode
+_split_array = msgspec.msgpack.Decoder(list[Raw]).decode
+_split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
+_WRAPPER_START = map_head(2) + _encode(TYPE_KEY)
+
+
+class _Shape(msgspec.Struct, array_like=True):
+    """How an object or a container is stored. All dicts are by step."""
+
+    name: str
+    """The type's name in a union's wrapper."""
+    is_array: bool
+    tags: dict[str, str | int]
+    defaults: dict[str, str]
+    """The hashes of the fields' defaults."""
+    parts: dict[str, _Layout]
+
+    def split(self, data: bytes | Raw) -> Sequence[tuple[str, Raw]] | None:
+        """Return the parts of an encoded value with their steps, or None if the value has another type."""
+        content = bytes(data)
+        if content.startswith(_WRAPPER_START):
+            content = content.removeprefix(_WRAPPER_START + _encode(self.name) + _encode("value"))
+            is_dict = _ITEMS in self.parts or _KEYS in self.parts
+            if len(content) == len(data) and not is_dict and f".{TYPE_KEY}" not in self.tags:
+                return None
+        try:
+            if self.is_array:
+                parts = [(str(position), item) for position, item in enumerate(_split_array(content))]
+            else:
+                parts = [(f".{key}", item) for key, item in _split_fields(content).items()]
+        except ValueError:
+            if self.is_array or (items := split_map(content)) is None:
+                return None
+            return list(zip(cycle((_KEYS, _ITEMS)), items))
+        if any(step in self.tags and bytes(part) != _encode(self.tags[step]) for step, part in parts):
+            return None
+        return parts
+
+
+class _Record(msgspec.Struct):
+    """The defaults of one code."""
+
+    attributes: dict[int, dict[str, _Layout]] = {}
+    """The attributes of the class and of each predecessor, by version."""
+    messages: dict[str, _Layout] = {}
+    shapes: dict[str, _Shape] = {}
+    """The shapes by the hash of their content, so that equal layouts have equal defaults at every depth."""
+
+
+def stored_defaults(machine: type[StateMachine]) -> StoredNames:
+    """Return the defaults in a class's attributes, timers and unhandled events, for `ChangedDefaults`."""
+    record = _Record()
+
+    def layouts(annotations: Mapping[str, Any]) -> dict[str, _Layout]:
+        trees = ((place, type_tree(annotations[place])) for place in sorted(annotations))
+        return {place: layout for place, tree in trees if (layout := _layout_of(tree, record.shapes))}
+
+    record.attributes = {version: layouts(types) for version, types in _attribute_types(machine).items()}
+    record.messages = layouts(_message_types(machine))
+    return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if record.shapes else ()
+
+
+class ChangedDefaults:
+    """Searches the data that the code `before` has stored at a class `version` for objects that would change.
+
+    The search reads the bytes of the old code. A restored object is no evidence, because an atomic class, `slots=True`,
+    a default factory and `Codec` all fill in a missing field. Each `find_in` method describes the first affected
+    object, or returns "". The constructor may run default factories of `machine`.
+    """
+
+    def __init__(self, before: StoredNames, machine: type[StateMachine], version: int) -> None:
+        entry = dict(before).get(_LABEL)
+        record = msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record()
+        self._shapes = record.shapes
+        self._attributes = self._searches(
+            _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)
+        )
+        self._messages = self._searches(record.messages, _message_types(machine))
+
+    def affects(self, attribute: str) -> bool:
+        """Return whether a default within an attribute or table has changed."""
+        return attribute in self._attributes
+
+    def find_in_attribute(self, name: str, data: bytes | Raw) -> str:
+        return search(data) if (search := self._attributes.get(name)) else ""
+
+    def find_in_row(self, table: str, key: object, row: bytes) -> str:
+        if not self.affects(table):
+            return ""
+        return self.find_in_attribute(table, _encode({key if type(key) is str else "": Raw(row)}))
+
+    def find_in_call(self, body: bytes) -> str:
+        return search(body) if (search := self._messages.get(f"command {method_name_in(body)}")) else ""
+
+    def find_in_event(self, kind: str, body: bytes) -> str:
+        return search(body) if (search := self._messages.get(f"event {kind}")) else ""
+
+    def _searches(self, old: Mapping[str, _Layout], new: Mapping[str, Any]) -> dict[str, _Search]:
+        return {
+            place: search
+            for place, layout in old.items()
+            if place in new and (search := self._search_for(layout, type_tree(new[place])))
+        }
+
+    def _search_for(self, old: _Layout | None, new: shapes.Type | None) -> _Search | None:
+        """Return the search in data that was written as `old` and is read as `new`, or None if no default differs."""
+        if not old or new is None or old == _layout_of(new, {}):
+            return None
+        pairs = ((self._shapes[shape], node) for shape in old for node in _alternatives(new))
+        if not (searches := [search for pair in pairs if (search := self._search_for_pair(*pair))]):
+            return None
+        return lambda data: next(filter(None, (search(data) for search in searches)), "")
+
+    def _search_for_pair(self, old: _Shape, node: shapes.Type) -> _Search | None:
+        new, types = _shape_of(node, {}), _part_types(node)
+        changed = {
+            step: field.name
+            for step, field in _fields(node).items()
+            if step in old.defaults and not field.required and _default_hash(field) != old.defaults[step]
+        }
+        inner = {
+            step: self._search_for(_at_step(old.parts, step), _at_step(types, step))
+            for step in sorted({*old.parts, *types})
+        }
+        if not changed and not any(inner.values()):
+            return None
+
+        def search(data: bytes | Raw) -> str:
+            if old.split(data) is None or (parts := new.split(data)) is None:
+                return ""
+            if changed and (missing := changed.keys() - dict(parts).keys()):
+                return (
+                    f"{new.name}.{changed[min(missing)]} would change to its new default, because the object never "
+                    "stored the old one: keep the default, or assign the field in a migration"
+                )
+            for step, part in parts:
+                if (search_part := _at_step(inner, step)) and (problem := search_part(part)):
+                    return str(problem)
+            return ""
+
+        return search
+
+
+def _attribute_types(machine: type[StateMachine]) -> dict[int, Mapping[str, Any]]:
+    machine = unwrapped_class(machine)
+    earlier = {} if machine._predecessor is None else _attribute_types(machine._predecessor)
+    return earlier | {machine.version: {} if machine._state is None else machine._state.saved_types}
+
+
+def _message_types(machine: type[StateMachine]) -> dict[str, Any]:
+    machine, types = unwrapped_class(machine), dict[str, Any]()
+    for handler in handlers_of(machine).values():
+        types |= {f"event {kind}": event for kind, event in handler.kinds.items()}
+    for method in machine_methods(machine).values() if issubclass(machine, Machine) else ():
+        if not (call := method.call).is_query:
+            types |= {f"command {name}": shape for name, shape in zip(call.ids, call.shapes, strict=True)}
+    return types
+
+
+def _at_version(classes: Mapping[int, Mapping[str, Any]], version: int) -> Mapping[str, Any]:
+    """Return the attributes of the class that `ClassVersions.class_at` chooses."""
+    return (
+        classes[max((each for each in classes if each <= version), default=min(classes))] if classes else {}
+    )
+
+
+def _at_step(parts: Mapping[str, Any], step: str) -> Any:
+    return parts.get(step, None if step == _KEYS else parts.get(_ITEMS))
+
+
+def _layout_of(node: shapes.Type, known: dict[str, _Shape]) -> _Layout:
+    """Return the layout of a type, and add its shapes to `known`."""
+    found = (_shape_of(alternative, known) for alternative in _alternatives(node))
+    by_id = {xxh3_64_hexdigest(_encode(shape)): shape for shape in found if shape.defaults or shape.parts}
+    known |= by_id
+    return tuple(sorted(by_id))
+
+
+def _shape_of(node: shapes.Type, known: dict[str, _Shape]) -> _Shape:
+    tags = {}
+    if isinstance(node, shapes.StructType) and node.tag is not None:
+        tags["0" if node.array_like else f".{node.tag_field}"] = node.tag
+    defaults = {
+        step: _default_hash(field)
+        for step, field in _fields(node).items()
+        if not field.required and field.default_factory in (NODEFAULT, *_EMPTY_FACTORIES)
+    }
+    parts = {step: layout for step, part in _part_types(node).items() if (layout := _layout_of(part, known))}
+    return _Shape(codec_of(node, STATE).name, _is_array(node), tags, defaults, parts)
+
+
+def _alternatives(node: shapes.Type) -> Iterator[shapes.Type]:
+    """Yield the objects and containers that a value of a type may be."""
+    if isinstance(node := unwrapped(node), shapes.UnionType):
+        for part in node.types:
+            yield from _alternatives(part)
+    elif any(children(node)):
+        yield node
+
+
+def _is_array(node: shapes.Type) -> bool:
+    if isinstance(node, shapes.StructType):
+        return node.array_like
+    return isinstance(node, shapes.CollectionType | shapes.TupleType | shapes.NamedTupleType)
+
+
+def _fields(node: shapes.Type) -> dict[str, shapes.Field]:
+    """Return the fields of an object by step. A container has no fields."""
+    if not isinstance(node, OBJECT_TYPES):
+        return {}
+    if not _is_array(node):
+        return {f".{field.encode_name}": field for field in node.fields}
+    first = int(getattr(node, "tag", None) is not None)
+    return {str(position): field for position, field in enumerate(node.fields, first)}
+
+
+def _part_types(node: shapes.Type) -> dict[str, shapes.Type]:
+    match node:
+        case shapes.DictType():
+            return {_KEYS: node.key_type, _ITEMS: node.value_type}
+        case shapes.CollectionType():
+            return {_ITEMS: node.item_type}
+        case shapes.TupleType():
+            return {str(position): item for position, item in enumerate(node.item_types)}
+        case _:
+            return {step: field.type for step, field in _fields(node).items()}
+
+
+def _default_hash(field: shapes.Field) -> str:
+    """Return the hash of a field's default, or "" if the default has no encoding, like `UNSET`."""
+    try:
+        default = field.default if field.default_factory is NODEFAULT else field.default_factory()
+        codec = codec_of(field.type, STATE)
+        if isinstance(codec, UnionCodec) and default is not None:
+            codec = codec.choose(default)  # a new alternative may add a wrapper to the same default
+        return xxh3_64_hexdigest(codec.encode(default))
+    except USER_ERRORS:
+        return ""
