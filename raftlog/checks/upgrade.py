@@ -104,13 +104,14 @@ def check_upgrade(
       without the migration.
     - If the newest snapshot exceeds 64 MiB, both classes start from their initial state, so effects on older data
       are not found.
-    - Commands that the node missed while it was down are compared once it has them. Until then it is not ready,
-      and may return wrong query results to clients that ask it anyway.
+    - Commands that the node missed while it was down are compared once it has them. Until then it is a standby
+      and not ready. Only in a cluster whose log does not name its code yet (`raftlog docs class-upgrades`) does the
+      new class run meanwhile, and may return wrong query results.
     - It is skipped for a class that has run on the node before, for a class in `__main__` or in raftlog itself, and
       on a node that has no stored sources, such as a new member.
     - If the stored sources cannot be imported or the class is not deterministic, the node starts and logs why.
-    - Modules imported inside functions, data files and installed packages do not count as changes. If they alter
-      results, the node is fenced (`raftlog docs divergence`).
+    - Data files and installed packages do not count as changes. If they alter results, the node is fenced
+      (`raftlog docs divergence`).
 
     Args:
         old: the previous class, from a copy of its file or renamed in the same file.

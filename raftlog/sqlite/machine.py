@@ -58,7 +58,7 @@ class SqlMachine(Machine):
     SQL come from the log, and statements that could differ between replicas are rejected.
 
     `migrations` has one script per version of the class. New scripts run at the same log position on all nodes,
-    once every member has the new class. Add an empty script for a version that changes only methods.
+    once every member has the new class. A deployment that changes only methods needs no script.
     A migration is one transaction, even if it contains `begin` and `commit`. It can rebuild a table without
     `pragma foreign_keys = off`: the rows that reference the table are kept, and checked at the end. A node runs
     migrations in a background thread, and stays in the cluster meanwhile.
