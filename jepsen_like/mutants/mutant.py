@@ -35,6 +35,7 @@ from jepsen_like.sim.swarm import (
     SPLIT_SEEDS,
     SPREAD_SEEDS,
 )
+from jepsen_like.sim.swarm.features import FIRST_WITNESSES_SEED
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
 Kind: TypeAlias = Literal["safety", "durability", "liveness", "harness", "checker"]
@@ -88,10 +89,14 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the plan must have spread topics. Seeds then start with `SPREAD_SEEDS`."""
     during_spread: SpreadTrouble | None = None
     """The `AtSpreadStep` that a plan with spread topics must have."""
+    witnesses: bool = False
+    """Whether clients must make witnessed reads. Seeds then start at `FIRST_WITNESSES_SEED`."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.witnesses:
+            return FIRST_WITNESSES_SEED
         if self.spread:
             return SPREAD_SEEDS.start
         if self.splits:
@@ -127,6 +132,7 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             and self.during_spread
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, AtSpreadStep)))
             and (not self.resets or (plan.resets == "crashes and cuts" and plan.workload.leases > 0))
+            and (not self.witnesses or bool(plan.workload.witnessed) or plan.has_feature("witnesses"))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

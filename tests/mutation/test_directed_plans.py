@@ -27,7 +27,7 @@ from jepsen_like.sim.swarm.archives import COPY, SOURCE, UNLIMITED_LOG
 from jepsen_like.sim.verdict import Run
 from raftlog.core.settings import Settings
 from raftlog.testing.network import NetworkConditions
-from tests.jepsen_like.sim.node.plan_builders import SECOND, plan
+from tests.jepsen_like.sim.node.plan_builders import SECOND, deposed_leader_plan, plan
 from tests.support import ROOT
 
 MUTANTS = {
@@ -111,6 +111,7 @@ PLANS = {
         ),
         workload=LIGHT,
     ),
+    "earlier_confirmation_is_reused": deposed_leader_plan(),
     "commit_forgets_earlier_abort": LONG_EPOCHS,
     "old_epoch_learns_later_outcome": LONG_EPOCHS,
     # A rejection arrives after the acknowledgement of entries that the follower received later.

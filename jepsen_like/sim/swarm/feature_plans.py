@@ -15,6 +15,8 @@ from jepsen_like.sim.swarm.spread import fault_at_spread_step
 from raftlog.core.ids import Micros
 
 _BEGIN, _END = 1_600_000, 3_600_000
+MAJORITY_CLIENT = "c2"
+"""The client that `depose_leader` cuts off from the old leader, so that its writes reach the new leader at once."""
 
 
 def with_faults(plan: Plan, *added: AnyFault) -> Plan:
@@ -122,6 +124,27 @@ def use_tables(plan: Plan, random: Random) -> Plan:
     if random.random() < 0.25:
         added.append(faults.NewCluster(at=busy_time(random), source="backup"))
     return with_faults(plan, *added)
+
+
+def depose_leader(plan: Plan, random: Random) -> Plan:
+    """Shard the journals in some plans, and in most plans isolate a node that may lead them.
+
+    The cut resets connections, so the other nodes elect a leader before the isolated leader steps down.
+    """
+    if not plan.has_feature("splits") and random.random() < 0.7:
+        sharded = (
+            replace(fault, replicas=3, shards=2)
+            if isinstance(fault, faults.AddGroup) and fault.machine == "journals"
+            else fault
+            for fault in plan.faults
+        )
+        plan = replace(plan, faults=tuple(sharded))
+    if random.random() < 0.25:
+        return plan
+    node = LEADER if plan.machine == "journals" else random.choice(plan.names[: plan.voters])
+    sides = (node,), (*plan.names, MAJORITY_CLIENT)
+    cut = faults.Partition(at=busy_time(random), sides=sides, span=plan.settings.election_timeout)
+    return with_faults(replace(plan, resets="crashes and cuts"), cut)
 
 
 def _rolling(random: Random, names: Sequence[str]) -> Iterator[tuple[Micros, str]]:

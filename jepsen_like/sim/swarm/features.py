@@ -9,6 +9,7 @@ from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan
 from jepsen_like.sim.swarm import feature_plans
 
 FIRST_TABLES_SEED = 1_000_001_000
+FIRST_WITNESSES_SEED = 1_000_100_000
 _CLIENTS = "jepsen_like.sim.node.clients"
 _KAFKA = "jepsen_like.sim.node.spread"
 
@@ -90,6 +91,13 @@ FEATURES = (
         excludes={"history": "the key-value store saves its own state, so its subclasses cannot have tables"},
         first_seed=FIRST_TABLES_SEED,
         kafka_share=0.1,
+    ),
+    Feature(
+        "witnesses",
+        "event/witnessed-read",
+        feature_plans.depose_leader,
+        gates=("event/witnessed-in-shard", "event/witnessed-at-stale-leader"),
+        first_seed=FIRST_WITNESSES_SEED,
     ),
 )
 

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
+from jepsen_like.faults import Partition
 from jepsen_like.sim.machines.combined import HANDLED
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.registry import CLASSES
@@ -21,6 +22,7 @@ from jepsen_like.sim.node.clients.journal_subscribers import JournalSubscribers
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.swarm.feature_plans import MAJORITY_CLIENT
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Micros
@@ -32,6 +34,7 @@ _MAX_DELAY: Micros = 2_500_000
 _TIMER_PATIENCE: Micros = 20_000_000
 _ATTEMPT_POLL: Micros = 20_000
 _SEAL_POLL: Micros = 1_000
+_STEADY_READ_SECONDS = 0.025
 _READER = "c3"
 """A third client only reads, so that no rejected command tells it of a split."""
 _KINDS = ("append", "append", "read", "read", "read", "all", "timer", "mark", "once", "again")
@@ -41,7 +44,7 @@ class JournalWriters:
     """The `ClientWorkload` for `Journals`.
 
     Writers make few calls, except for a burst around each seal. The subscriber also holds all keys, and then only
-    renews its session.
+    renews its session. With the feature `witnesses`, the subscriber reads often enough to make witnessed reads.
     """
 
     later: Sequence[Callable[[], StateMachine]] = ()
@@ -56,6 +59,8 @@ class JournalWriters:
         self._subscribers = JournalSubscribers(self._history, self._keys)
         self._repeatable: list[Write] = []
         """The writes with an idempotency key that no client is sending."""
+        self._is_deposing = False
+        """Whether the steady reader waits, so that it still has its witnesses when its leader's state is stale."""
 
     async def run_client(self, caller: Caller, until: float) -> None:
         world = caller.world
@@ -63,8 +68,13 @@ class JournalWriters:
             world.plan.span, lambda: any(world.leader(group.id) for group in serving_groups(world))
         ):
             return
+        has_witnesses = world.plan.has_feature("witnesses")
         async with asyncio.TaskGroup() as tasks:
+            if has_witnesses and caller.name == MAJORITY_CLIENT:
+                tasks.create_task(self._write_during_cuts(caller, tasks))
             if int(caller.name[1:]) > self._workload.clients:
+                if has_witnesses:
+                    tasks.create_task(self._read_steadily(caller, until))
                 tasks.create_task(self._hold_keys(caller, until))
                 await self._subscribers.run_client(caller, until)
             elif caller.name == _READER:
@@ -86,6 +96,26 @@ class JournalWriters:
         async with asyncio.TaskGroup() as tasks:
             for key in self._keys:
                 tasks.create_task(hold(key))
+
+    async def _read_steadily(self, caller: Caller, until: float) -> None:
+        while not caller.is_over(until):
+            if not self._is_deposing:
+                await self._call_any(caller, ("all",))
+            await asyncio.sleep(_STEADY_READ_SECONDS)
+
+    async def _write_during_cuts(self, caller: Caller, tasks: asyncio.TaskGroup) -> None:
+        """Write to each group when a partition begins, and let the steady reader wait for those writes."""
+        world = caller.world
+        for cut in world.plan.faults:
+            if not isinstance(cut, Partition) or cut.at < world.loop.micros:
+                continue
+            await asyncio.sleep((cut.at - world.loop.micros) / 1e6 - _STEADY_READ_SECONDS)
+            self._is_deposing = True
+            await asyncio.sleep(2 * _STEADY_READ_SECONDS)
+            keys = ([key for key in self._keys if has_key(group, key)] for group in serving_groups(world))
+            if writes := [tasks.create_task(self._call_any(caller, ("append",), own)) for own in keys]:
+                await asyncio.wait(writes, timeout=world.plan.settings.election_timeout / 2e6)
+            self._is_deposing = False
 
     async def _call_around_seals(self, caller: Caller, until: float, tasks: asyncio.TaskGroup) -> None:
         """Start calls just before each seal, and while the seal is in the log but not yet applied."""

@@ -29,9 +29,11 @@ from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.core.versions import LEVEL
+from raftlog.core.witnesses import Witnesses
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
+from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.deploying.deployer import STANDBY_ORIGIN
 from raftlog.node.log_writer import DurabilityListener, LogWriter
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
@@ -122,6 +124,17 @@ class ObservedNode(Node):
         answer = self.core_of(group).transfer(target, self.clock.monotonic())
         self.scheduler.schedule_full(group)
         return answer
+
+    def read_witnessed(self, group: GroupId, witnesses: Witnesses, done: ReadDone) -> bool:
+        if not super().read_witnessed(group, witnesses, done):
+            return False
+        observed, trace = self._context.groups[group], self._context.trace
+        trace.count("event/witnessed-read")
+        if observed.listed is not None and observed.listed.shards:
+            trace.count("event/witnessed-in-shard")
+        if self.core_of(group).state.committed < len(observed.checker.log):
+            trace.count("event/witnessed-at-stale-leader")
+        return True
 
     def open_group(self, group: GroupId, machine: Callable[[], StateMachine]) -> None:
         if self.wal.listed.cluster is not None and not self._silent:

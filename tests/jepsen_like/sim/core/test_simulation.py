@@ -9,10 +9,11 @@ import pytest
 
 from jepsen_like.faults import Damage, Partition, Pause, Stop, Wipe
 from jepsen_like.faults.links import Link
+from jepsen_like.sim.campaign.coverage_gates import COMBINED_GATES, GATES
 from jepsen_like.sim.core import run
 from jepsen_like.sim.core.environment.network import Network
-from jepsen_like.sim.plan import Plan, Snapshotting
-from jepsen_like.sim.swarm import draw
+from jepsen_like.sim.plan import Plan, Snapshotting, Workload, encode
+from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, draw
 from jepsen_like.sim.trace import TraceEvent
 from jepsen_like.sim.verdict import Run
 from raftlog.testing.network import NetworkConditions
@@ -60,6 +61,22 @@ def test_every_invariant_holds_in_each_run(batch: int) -> None:
         "oracle/I14",
     ):
         assert counts[name] > 0, f"{name} never happened in {len(runs)} runs"
+
+
+def test_only_higher_seeds_have_witnessed_reads() -> None:
+    assert b"witnessed" not in encode(draw(FIRST_COMBINED_SEED - 1, "core"))
+    assert draw(FIRST_COMBINED_SEED, "core").workload.witnessed
+
+
+@pytest.mark.medium
+def test_witnessed_reads_at_a_deposed_leader_are_linearizable() -> None:
+    cut = Partition(at=3_000_000, sides=(("leader",), ("n1", "n2", "n3")), span=1_000_000)
+    load = Workload(clients=8, rate=20.0, reads=0.9, witnessed=0.9)
+    plan = Plan(seed=1, tier="core", span=4_000_000, resets="crashes and cuts", workload=load, faults=(cut,))
+    finished = run(plan)
+    assert finished.outcome == "passed", finished.problem
+    assert set(COMBINED_GATES["core"]) - set(GATES["core"]) <= set(finished.coverage)
+    assert run(plan, watch=lambda event: None) == finished
 
 
 def test_a_watched_message_keeps_its_number() -> None:

@@ -3,13 +3,17 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from jepsen_like.faults import AnyFault
+from msgspec.structs import replace
+
+from jepsen_like.faults import AddGroup, AnyFault, Partition
 from jepsen_like.sim.node import Simulation
-from jepsen_like.sim.plan import Plan, Snapshotting, Workload
+from jepsen_like.sim.plan import Combination, Placing, Plan, Snapshotting, Workload
+from jepsen_like.sim.swarm.feature_plans import MAJORITY_CLIENT
 from jepsen_like.sim.trace import Kind, TraceEvent
 from jepsen_like.sim.verdict import Run
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
+from raftlog.core.versions import LEVEL
 from raftlog.testing.network import NetworkConditions
 
 SECOND: Micros = 1_000_000
@@ -49,6 +53,24 @@ def plan(
 def short_plan(*faults: AnyFault, span: Micros = EARLY + 3 * SECOND, size: int = 0) -> Plan:
     """Return a calm plan for faults that strike at `EARLY`."""
     return plan(*faults, span=span, size=size)
+
+
+def deposed_leader_plan(*, shards: int = 0) -> Plan:
+    """Return a plan that isolates each node in turn, while a client makes witnessed reads of the journals."""
+    majority = ("n1", "n2", "n3", MAJORITY_CLIENT)
+    cuts = (
+        Partition(at=(1 + number) * SECOND, sides=((f"n{number}",), majority), span=400_000)
+        for number in (1, 2, 3)
+    )
+    journals = AddGroup(at=1, name="journals", machine="journals", replicas=3, shards=shards)
+    return replace(
+        plan(journals, *cuts, span=4_500_000),
+        settings=Settings(election_timeout=400_000, heartbeat=100_000),
+        resets="crashes and cuts",
+        workload=Workload(clients=2, rate=1.0, keys=6, watchers=1),
+        placement=Placing(),
+        combination=Combination(features=("witnesses",), has_kafka=False, last_level=LEVEL - 1),
+    )
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ from jepsen_like.sim.swarm.combined import generate_combined_plan
 from jepsen_like.sim.swarm.features import (
     FEATURES,
     FIRST_TABLES_SEED,
+    FIRST_WITNESSES_SEED,
     choose_features,
     feature_gates,
     features_of,
@@ -27,6 +28,7 @@ from raftlog.machine.outbox import Outbox
 from statemachines.kv.history import History
 from statemachines.topics.compaction import Compactor
 from statemachines.topics.partition import Partition
+from tests.jepsen_like.sim.node.plan_builders import deposed_leader_plan
 
 
 def plan_with(*names: str) -> Plan:
@@ -39,7 +41,7 @@ def chosen_names(seeds: int) -> list[list[str]]:
 
 def test_each_pair_is_in_about_a_quarter_of_the_plans() -> None:
     counts = Counter(pair for names in chosen_names(200) for pair in combinations(names, 2))
-    assert len(counts) == sum(pair.second.name != "tables" for pair in features.all_pairs())
+    assert len(counts) == sum(not pair.second.first_seed for pair in features.all_pairs())
     assert 25 <= min(counts.values()) <= max(counts.values()) <= 75
 
 
@@ -53,7 +55,7 @@ def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
 
 
 def test_later_seeds_combine_tables_with_everything_except_history() -> None:
-    chosen = [{each.name for each in choose_features(FIRST_TABLES_SEED + number)} for number in range(500)]
+    chosen = [{each.name for each in choose_features(FIRST_WITNESSES_SEED + number)} for number in range(500)]
     counts = Counter(name for names in chosen if "tables" in names for name in names)
     assert {each.name for each in FEATURES} - counts.keys() == {"history"}
     assert min(counts.values()) >= 10
@@ -115,6 +117,13 @@ def test_a_combined_run_can_be_repeated() -> None:
     assert result.outcome == "passed", result.problem
     assert sum(name.startswith("pair/") for name in result.coverage) == 6
     assert run(plan) == result
+
+
+@pytest.mark.slow
+def test_a_client_discards_the_witnessed_read_of_a_deposed_shard_leader() -> None:
+    result = run(deposed_leader_plan(shards=2))
+    assert result.outcome == "passed", result.problem
+    assert {"event/witnessed-in-shard", "event/witnessed-at-stale-leader"} <= set(result.coverage)
 
 
 @pytest.mark.slow
