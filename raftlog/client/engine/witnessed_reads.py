@@ -24,7 +24,9 @@ from raftlog.transport.client.frames import GroupReport, decode_witnesses, encod
 from raftlog.util.event_loop import Wakeup, future_of_callback
 
 READS_BEFORE_WITNESSES = 8
-"""How many ordinary reads precede a choice. They measure the time to beat, and a short program opens no stream."""
+"""How many ordinary reads precede a choice. They measure the time to beat."""
+_MIN_READING_SECONDS = 0.2
+"""How long a client reads before its first choice. A shorter program would not earn back the cost of connecting."""
 _TRIAL_PROBES = 8
 """The max probes that test a candidate. The first few may precede the move to a direct connection."""
 _MIN_GRACE_SECONDS = 0.02
@@ -88,7 +90,7 @@ class WitnessedReads:
         self.choice: Choice | None = None
         self._offer = b""
         self._ordinary_times: deque[float] = deque(maxlen=READS_BEFORE_WITNESSES)
-        self._read_at = self._choose_after = 0.0
+        self._reading_since = self._read_at = self._choose_after = float("-inf")
         self._backoff = Backoff(2 * IDLE_SECONDS)
         self._is_due = Wakeup()
 
@@ -99,11 +101,13 @@ class WitnessedReads:
         now = self.loop.time()
         if now - self._read_at > IDLE_SECONDS:  # a stream would close between such rare reads
             self._ordinary_times.clear()
+            self._reading_since = now
         self._read_at = now
         self.record_offer(offer)
         self._ordinary_times.append(seconds)
         has_enough = len(self._ordinary_times) == READS_BEFORE_WITNESSES
-        if has_enough and self.choice is None and now >= self._choose_after:
+        due_at = max(self._choose_after, self._reading_since + _MIN_READING_SECONDS)
+        if has_enough and self.choice is None and now >= due_at:
             self._choose_after = float("inf")
             self._call_soon(self._is_due.set)
 

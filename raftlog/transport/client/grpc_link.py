@@ -140,9 +140,14 @@ class GrpcDialer:
         except (LinkBroken, asyncio.CancelledError):
             await link.abandon()
             raise
-        self._links = [old_link for old_link in self._links if not old_link.has_ended]
+        self._forget_ended_links()
         self._links.append(link)
+        link.on_closed = self._forget_ended_links
         return link, offer
+
+    def _forget_ended_links(self) -> None:
+        """Release ended streams. gRPC keeps even a closed channel's connection open while any of its calls exists."""
+        self._links = [link for link in self._links if not link.has_ended]
 
     async def call(self, address: str, method: str, request: bytes, *, timeout: float) -> bytes:
         """Make a unary call to `method`, such as "/raftlog.pb.Admin/Status", and return the encoded response.
@@ -188,6 +193,7 @@ class DialedLink:
     ) -> None:
         """Wrap an open gRPC call. `waiting` holds gRPC's internal task that waits for the call to end."""
         self.address = address
+        self.on_closed: Callable[[], None] = lambda: None
         self._channel = channel
         self._call = call
         self._waiting = waiting
@@ -298,6 +304,7 @@ class DialedLink:
             self._direct.abort()
         self._call.cancel()
         await self._channel.close()
+        self.on_closed()
         if self._waiting:
             # Wait for gRPC's task. If its result arrived after this loop has closed, gRPC would log a traceback
             # from another event loop.

@@ -27,13 +27,16 @@ class SocketLink:
     """
 
     def __init__(self, connected: socket.socket, max_frame_bytes: int) -> None:
+        self._socket = connected
         connected.setblocking(False)
         weakref.finalize(self, connected.close).atexit = False
-        self._socket = connected
         self._max_frame_bytes = max_frame_bytes
         self._poll = select.poll()
         self._unsent = bytearray()
         self._received = bytearray()
+
+    def __del__(self) -> None:
+        self._socket.close()  # the finalizer does not run once the interpreter has begun to exit
 
     @classmethod
     def connect(cls, address: str, offer: str, tls: OutgoingTls | None, limits: TransportLimits) -> Self:

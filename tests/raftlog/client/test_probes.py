@@ -1,6 +1,8 @@
 """Probes on real connections: of asyncio clients, and from the threads of blocking callers."""
 
 import asyncio
+import gc
+import weakref
 from collections import deque
 from contextlib import AsyncExitStack
 from types import SimpleNamespace
@@ -16,9 +18,10 @@ from raftlog.client.engine.witnessed_reads import BlockingRound
 from raftlog.client.probes import BlockingProbes
 from raftlog.server import ServeOptions, Server
 from raftlog.transport.client.frames import GroupReport, Report, encode_report_frame
+from raftlog.transport.client.grpc_link import GrpcDialer
 from statemachines.kv import KeyValue
 from tests.support.polling import wait_until
-from tests.support.servers import HERE
+from tests.support.servers import HERE, member
 
 
 def test_a_late_report_never_answers_a_later_probe():
@@ -33,6 +36,16 @@ def test_a_late_report_never_answers_a_later_probe():
     assert probes.try_ask(0)
     frames.append(encode_report_frame(Report(4, [GroupReport(1, 4)])))
     assert probes.receive(0).term == 4
+
+
+@pytest.mark.real
+async def test_a_dialer_releases_a_closed_link_and_with_it_the_connection(tmp_path):
+    async with member(tmp_path) as server:
+        dialer = GrpcDialer()
+        link = weakref.ref(await dialer.dial(server.advertised))
+        await link().close()
+        gc.collect()
+        assert link() is None
 
 
 @pytest.mark.real

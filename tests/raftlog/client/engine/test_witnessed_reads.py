@@ -84,6 +84,13 @@ async def test_clients_that_would_gain_nothing_open_no_stream(world):
         assert await trips(world, client) == 2
 
 
+@cluster_test(machine=KeyValue)
+async def test_a_short_program_opens_no_stream(world):
+    async with client_of(world, "reader") as client:
+        await many_trips(world, client, 30)
+        assert not client._running_router()._probes._streams
+
+
 @cluster_test(**OPTIONS)
 async def test_a_silent_witness_delays_one_read(world):
     async with reader_of(world) as client:
