@@ -22,7 +22,7 @@ _LOGGED: Final = b"code:"
 Surroundings: TypeAlias = tuple[tuple[str, str], ...]
 """The names and versions of Python, and of the libraries, variables and data files that a class may use, sorted."""
 StoredNames: TypeAlias = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
-"""For each enum, command and object that is stored without names: its values or positions, each with its name."""
+"""Labelled records of the names and defaults that a code's stored data omits. The core does not read them."""
 
 
 class Code(msgspec.Struct, frozen=True, array_like=True):

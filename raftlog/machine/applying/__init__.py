@@ -8,8 +8,7 @@
 - `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
 - `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
-- `takeover`, `table_takeover`, `stored_names`, `stored_defaults`: restore a snapshot of other code, and check that
-  nothing is lost.
+- `takeover`, `table_takeover`, `stored_names`: restore a snapshot of other code, and check that nothing is lost.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
 - `atomic_access`: reads an atomic state from other threads, and deletes the files of discarded states.
 - `children`: divides the state into the first snapshots of a split's children.

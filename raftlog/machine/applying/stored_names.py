@@ -1,103 +1,356 @@
 """Finds data whose bytes survive a change of code while their meaning does not.
 
-Enum members are stored by value, and parameters and the fields of some objects by position. So a switch lists the name
-behind each value and position, and the next code is compared with that list. The list also carries the record of
-`stored_defaults`.
+The bytes omit two things:
+
+- Names. Enum members are stored by value, and parameters and the fields of some objects by position.
+- Defaults. An object lacks a field that is newer than the object, is `UNSET`, or falls under `omit_defaults`.
+
+A switch records both by their place in the data: below an attribute, a command or an event, along the stored keys and
+positions. The next code decodes by the same places, so the names and modules of its classes do not matter.
 """
 
-import gc
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+import copy
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, Flag
-from types import ModuleType
-from typing import Any
+from functools import partial
+from itertools import cycle
+from typing import Any, TypeAlias
 
+import msgspec
+from msgspec import NODEFAULT, Raw
 from msgspec import inspect as shapes
+from xxhash import xxh3_64_hexdigest
 
 from raftlog.core.deployment import StoredNames
-from raftlog.machine.applying.stored_defaults import stored_defaults
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import handlers_of
+from raftlog.machine.saving.plain_data import split_map
+from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
-from raftlog.machine.values.nodes import walk_type
+from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
+from raftlog.machine.values.codec import EXTRA_KEY, STATE, TYPE_KEY, UnionCodec, codec_of, map_head
+from raftlog.machine.values.models import is_constant_factory
+from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.type_tree import type_tree
+
+_LABEL = "places"
+"""The entry of `StoredNames` that holds the record."""
+_ITEMS, _KEYS = "*", "key"
+"""The steps to any item or value of a container, and to any key. Other steps are a position, or "." and a key."""
+_Search: TypeAlias = Callable[[bytes | Raw], str]
+"""Describes the first affected object in an encoded value, or returns "". Data of another type has no such object."""
+_Layout: TypeAlias = tuple[str, ...]
+"""The ids of the shapes of a type's alternatives. Alternatives that contain no name or default are left out."""
+_encode = msgspec.msgpack.encode
+_split_array = msgspec.msgpack.Decoder(list[Raw]).decode
+_split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
+_WRAPPER_START = map_head(2) + _encode(TYPE_KEY)
+
+
+class _Shape(msgspec.Struct, array_like=True):
+    """How an object, a container or an enum is stored. All dicts except `members` are by step."""
+
+    name: str
+    """The type's name in a union's wrapper."""
+    is_array: bool
+    tags: dict[str, str | int]
+    defaults: dict[str, str]
+    """The hashes of the fields' defaults."""
+    parts: dict[str, _Layout]
+    positions: dict[str, str]
+    """The names of the fields that are stored by position."""
+    members: dict[str, str]
+    """The names of an enum's members, by the `repr` of their values."""
+
+    def unwrap(self, data: bytes | Raw) -> bytes:
+        """Return an encoded value without the wrapper that a union adds to this type."""
+        return bytes(data).removeprefix(_WRAPPER_START + _encode(self.name) + _encode("value"))
+
+    def split(self, data: bytes | Raw) -> Sequence[tuple[str, Raw]] | None:
+        """Return the parts of an encoded value with their steps, or None if the value has another type."""
+        content = bytes(data)
+        if content.startswith(_WRAPPER_START):
+            content = self.unwrap(content)
+            is_dict = _ITEMS in self.parts or _KEYS in self.parts
+            if len(content) == len(data) and not is_dict and f".{TYPE_KEY}" not in self.tags:
+                return None
+        try:
+            if self.is_array:
+                parts = [(str(position), item) for position, item in enumerate(_split_array(content))]
+            else:
+                parts = [(f".{key}", item) for key, item in _split_fields(content).items()]
+        except ValueError:
+            if self.is_array or (items := split_map(content)) is None:
+                return None
+            return list(zip(cycle((_KEYS, _ITEMS)), items))
+        if any(step in self.tags and bytes(part) != _encode(self.tags[step]) for step, part in parts):
+            return None
+        if _KEYS in self.parts:
+            parts += [(_KEYS, Raw(_encode(step.removeprefix(".")))) for step, _ in parts]
+        return parts
+
+
+class _Record(msgspec.Struct):
+    """The names and defaults of one code."""
+
+    attributes: dict[int, dict[str, _Layout]] = {}
+    """The attributes of the class and of each predecessor, by version."""
+    messages: dict[str, _Layout] = {}
+    shapes: dict[str, _Shape] = {}
+    """The shapes by the hash of their content, so that equal layouts mean the same at every depth."""
 
 
 def stored_names(machine: type[StateMachine]) -> StoredNames:
-    """Return the names behind the values and positions in a class's attributes, timers and unhandled events."""
-    by_type = sorted((label, names) for label, (_, names) in _types_by_label(machine).items())
-    return (*by_type, *stored_defaults(machine))
+    """Return the names and defaults in a class's attributes, timers and unhandled events, for `ChangedMeanings`."""
+    record = _Record()
+
+    def layouts(annotations: Mapping[str, Any]) -> dict[str, _Layout]:
+        trees = ((place, type_tree(annotations[place])) for place in sorted(annotations))
+        return {place: layout for place, tree in trees if (layout := _layout_of(tree, record.shapes))}
+
+    record.attributes = {version: layouts(types) for version, types in _attribute_types(machine).items()}
+    record.messages = layouts(_message_types(machine))
+    return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if record.shapes else ()
 
 
-class MovedNames:
-    """The names to which a class gives other values or positions than the code `before` did."""
+class ChangedMeanings:
+    """Searches the data that the code `before` has stored at a class `version` for objects that would change.
 
-    def __init__(self, before: StoredNames, machine: type[StateMachine]) -> None:
-        self._moved: dict[type, dict[str, str]] = {}
-        """What each such value or position would turn into, by type."""
-        types = _types_by_label(machine)
-        for label, old_names in before:
-            if label in types:
-                kind, now = types[label][0], dict(types[label][1])
-                if moved := {
-                    key: f"{label}.{name} would turn into {label}.{now.get(key, 'nothing')}"
-                    for key, name in old_names
-                    if name in now.values() and now.get(key) != name
-                }:
-                    self._moved[kind] = moved
+    The search reads the bytes of the old code. A restored object is no evidence, because an atomic class, `slots=True`,
+    a default factory and `Codec` all fill in a missing field. Each `find_in` method describes the first affected
+    object, or returns "". The constructor may run default factories of `machine`.
+    """
 
-    def find(self, values: Iterable[object]) -> str:
-        """Describe the first affected object within some restored values, or return ""."""
-        waiting, seen = list(values) if self._moved else [], set[int]()
-        while waiting:
-            value = waiting.pop()
-            if (moved := self._moved.get(type(value))) is not None:
-                if not isinstance(value, Enum) or (isinstance(value, Flag) and value.value):
-                    return next(iter(moved.values()))
-                if problem := moved.get(repr(value.value)):
-                    return problem
-            if id(value) not in seen and not (callable(value) or isinstance(value, Enum | ModuleType)):
-                seen.add(id(value))
-                waiting += gc.get_referents(value)
-        return ""
+    def __init__(self, before: StoredNames, machine: type[StateMachine], version: int) -> None:
+        entry = dict(before).get(_LABEL)
+        record = msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record()
+        self._shapes = record.shapes
+        self._attributes = self._searches(
+            _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)
+        )
+        self._messages = self._searches(record.messages, _message_types(machine))
+
+    def affects(self, attribute: str) -> bool:
+        """Return whether a name or default within an attribute or table has changed."""
+        return attribute in self._attributes
+
+    def find_in_attribute(self, name: str, data: bytes | Raw) -> str:
+        return search(data) if (search := self._attributes.get(name)) else ""
+
+    def find_in_row(self, table: str, key: object, row: bytes) -> str:
+        if not self.affects(table):
+            return ""
+        return self.find_in_attribute(table, map_head(1) + _encode_key(key) + row)
+
+    def find_in_call(self, body: bytes) -> str:
+        return search(body) if (search := self._messages.get(f"command {method_name_in(body)}")) else ""
+
+    def find_in_event(self, kind: str, body: bytes) -> str:
+        return search(body) if (search := self._messages.get(f"event {kind}")) else ""
+
+    def _searches(self, old: Mapping[str, _Layout], new: Mapping[str, Any]) -> dict[str, _Search]:
+        return {
+            place: search
+            for place, layout in old.items()
+            if place in new and (search := self._search_for(layout, type_tree(new[place])))
+        }
+
+    def _search_for(self, old: _Layout | None, new: shapes.Type | None) -> _Search | None:
+        """Return the search in data that was written as `old` and is read as `new`, or None if both mean the same."""
+        if not old or new is None or old == _layout_of(new, {}):
+            return None
+        pairs = ((self._shapes[shape], node) for shape in old for node in _alternatives(new))
+        if not (searches := [search for pair in pairs if (search := self._search_for_pair(*pair))]):
+            return None
+        return lambda data: next(filter(None, (search(data) for search in searches)), "")
+
+    def _search_for_pair(self, old: _Shape, node: shapes.Type) -> _Search | None:
+        new, types = _shape_of(node, {}), _part_types(node)
+        if old.members or new.members:
+            return _search_for_members(old, new, is_flag=issubclass(classes_of(node)[0], Flag))
+        moved = _moved_names(old, new)
+        changed = {
+            step: field.name
+            for step, field in _fields(node).items()
+            if step in old.defaults and not field.required and _default_hash(field) != old.defaults[step]
+        }
+        inner = {
+            step: self._search_for(_at_step(old.parts, step), _at_step(types, step))
+            for step in sorted({*old.parts, *types})
+        }
+        if not moved and not changed and not any(inner.values()):
+            return None
+
+        def search(data: bytes | Raw) -> str:
+            if old.split(data) is None or (parts := new.split(data)) is None:
+                return ""
+            if moved:
+                return next(iter(moved.values()))
+            if changed and (missing := changed.keys() - dict(parts).keys()):
+                return (
+                    f"{new.name}.{changed[min(missing)]} would change to its new default, because the object never "
+                    "stored the old one: keep the default, or assign the field in a migration"
+                )
+            for step, part in parts:
+                if (search_part := _at_step(inner, step)) and (problem := search_part(part)):
+                    return str(problem)
+            return ""
+
+        return search
 
 
-def _qualified_label(kind: type) -> str:
-    return f"{kind.__module__}.{kind.__qualname__}"
+def _search_for_members(old: _Shape, new: _Shape, *, is_flag: bool) -> _Search | None:
+    if not (old.members and new.members and (moved := _moved_names(old, new))):
+        return None
+
+    def search(data: bytes | Raw) -> str:
+        if (content := old.unwrap(data)) != new.unwrap(data):  # the wrapper of another alternative
+            return ""
+        try:
+            value = msgspec.msgpack.decode(content)
+        except (ValueError, TypeError):
+            return ""
+        values = [value]
+        if is_flag and type(value) is int:
+            values += [1 << bit for bit in range(value.bit_length()) if value >> bit & 1]
+        return next((moved[key] for key in map(repr, values) if key in moved), "")
+
+    return search
 
 
-def _types_by_label(machine: type[StateMachine]) -> Mapping[str, tuple[type, tuple[tuple[str, str], ...]]]:
-    nodes = (
-        node
-        for annotation in _annotations(unwrapped_class(machine))
-        for node in walk_type(type_tree(annotation))
-    )
-    found = dict(filter(None, map(_names_in, nodes)))
-    counts = Counter(kind.__name__ for kind in found)
-    # A class may move to another module, so only namesakes are told apart by theirs.
+def _moved_names(old: _Shape, new: _Shape) -> dict[str, str]:
+    """Describe each old value or position whose name is now elsewhere. A name that is gone counts as renamed."""
+    before, now = (old.members, new.members) if old.members else (old.positions, new.positions)
     return {
-        kind.__name__ if counts[kind.__name__] == 1 else _qualified_label(kind): (kind, names)
-        for kind, names in found.items()
+        key: f"{old.name}.{name} would turn into {new.name}.{now.get(key, 'nothing')}"
+        for key, name in before.items()
+        if now.get(key) != name and name in now.values()
     }
 
 
-def _annotations(machine: type[StateMachine]) -> Iterator[Any]:
+def _encode_key(key: object) -> bytes:
+    """Encode a table's key as a dict stores it, with nil for a part that MessagePack cannot hold."""
+    if isinstance(key, tuple):
+        return _encode([Raw(_encode_key(part)) for part in key])
+    try:
+        return _encode(key)
+    except (OverflowError, ValueError):  # a wide integer or a lone surrogate
+        return _encode(None)
+
+
+def _attribute_types(machine: type[StateMachine]) -> dict[int, Mapping[str, Any]]:
+    machine = unwrapped_class(machine)
+    earlier = {} if machine._predecessor is None else _attribute_types(machine._predecessor)
+    return earlier | {machine.version: {} if machine._state is None else machine._state.saved_types}
+
+
+def _message_types(machine: type[StateMachine]) -> dict[str, Any]:
+    machine, types = unwrapped_class(machine), dict[str, Any]()
     for handler in handlers_of(machine).values():
-        yield from handler.kinds.values()
+        types |= {f"event {kind}": event for kind, event in handler.kinds.items()}
     for method in machine_methods(machine).values() if issubclass(machine, Machine) else ():
-        yield from () if method.call.is_query else method.call.shapes
-    generation: type[StateMachine] | None = machine
-    while generation is not None:
-        yield from () if generation._state is None else generation._state.saved_types.values()
-        generation = generation._predecessor
+        if not (call := method.call).is_query:
+            types |= {f"command {name}": shape for name, shape in zip(call.ids, call.shapes, strict=True)}
+    return types
 
 
-def _names_in(node: shapes.Type) -> tuple[type, tuple[tuple[str, str], ...]] | None:
+def _at_version(classes: Mapping[int, Mapping[str, Any]], version: int) -> Mapping[str, Any]:
+    """Return the attributes of the class that `ClassVersions.class_at` chooses."""
+    return (
+        classes[max((each for each in classes if each <= version), default=min(classes))] if classes else {}
+    )
+
+
+def _at_step(parts: Mapping[str, Any], step: str) -> Any:
+    return parts.get(step, None if step == _KEYS else parts.get(_ITEMS))
+
+
+def _layout_of(node: shapes.Type, known: dict[str, _Shape]) -> _Layout:
+    """Return the layout of a type, and add its shapes to `known`."""
+    found = (_shape_of(alternative, known) for alternative in _alternatives(node))
+    by_id = {
+        xxh3_64_hexdigest(_encode(shape)): shape
+        for shape in found
+        if shape.defaults or shape.parts or shape.positions or shape.members
+    }
+    known |= by_id
+    return tuple(sorted(by_id))
+
+
+def _shape_of(node: shapes.Type, known: dict[str, _Shape]) -> _Shape:
+    tags = {}
+    if isinstance(node, shapes.StructType) and node.tag is not None:
+        tags["0" if node.array_like else f".{node.tag_field}"] = node.tag
+    defaults = {
+        step: _default_hash(field) for step, field in _fields(node).items() if _has_constant_default(field)
+    }
+    parts = {step: layout for step, part in _part_types(node).items() if (layout := _layout_of(part, known))}
+    positions = {step: field.name for step, field in _fields(node).items() if _is_array(node)}
+    return _Shape(
+        codec_of(node, STATE).name, _is_array(node), tags, defaults, parts, positions, _members(node)
+    )
+
+
+def _alternatives(node: shapes.Type) -> Iterator[shapes.Type]:
+    """Yield the objects, containers and enums that a value of a type may be."""
+    if isinstance(node := unwrapped(node), shapes.UnionType):
+        for part in node.types:
+            yield from _alternatives(part)
+    elif _part_types(node) or _members(node):
+        yield node
+
+
+def _is_array(node: shapes.Type) -> bool:
+    if isinstance(node, shapes.StructType):
+        return node.array_like
+    return isinstance(node, shapes.CollectionType | shapes.TupleType | shapes.NamedTupleType)
+
+
+def _members(node: shapes.Type) -> dict[str, str]:
+    """Return the names by value of an enum's members, also if a `Literal` lists some of them."""
+    enums = (cls for cls in classes_of(node) if issubclass(cls, Enum))
+    return {repr(member.value): member.name for cls in enums for member in cls}
+
+
+def _fields(node: shapes.Type) -> dict[str, shapes.Field]:
+    """Return the fields of an object by step. A container has no fields."""
+    if not isinstance(node, OBJECT_TYPES):
+        return {}
+    if not _is_array(node):
+        private = node.private if isinstance(node, ModelType) else ()
+        return {f".{field.encode_name}": field for field in (*node.fields, *private)}
+    first = int(getattr(node, "tag", None) is not None)
+    return {str(position): field for position, field in enumerate(node.fields, first)}
+
+
+def _part_types(node: shapes.Type) -> dict[str, shapes.Type]:
     match node:
-        case shapes.EnumType(cls=kind):
-            return kind, tuple((repr(member.value), member.name) for member in kind)
-        case shapes.NamedTupleType() | shapes.StructType(array_like=True) if node.fields:
-            return node.cls, tuple((str(position), field.name) for position, field in enumerate(node.fields))
+        case shapes.DictType():
+            return {_KEYS: node.key_type, _ITEMS: node.value_type}
+        case shapes.CollectionType():
+            return {_ITEMS: node.item_type}
+        case shapes.TupleType():
+            return {str(position): item for position, item in enumerate(node.item_types)}
         case _:
-            return None
+            extra = {f".{EXTRA_KEY}": node.extra} if isinstance(node, ModelType) and node.extra else {}
+            return {step: field.type for step, field in _fields(node).items()} | extra
+
+
+def _has_constant_default(field: shapes.Field) -> bool:
+    """Return whether a default can be recorded. A factory such as `uuid4` would differ in every deployment."""
+    factory = field.default_factory
+    if isinstance(factory, partial):
+        return factory.func is copy.deepcopy  # the mutable default of a parameter
+    return not field.required and (factory in (NODEFAULT, bytearray) or is_constant_factory(factory))
+
+
+def _default_hash(field: shapes.Field) -> str:
+    """Return the hash of a field's default, or "" if the default has no encoding, like `UNSET`."""
+    try:
+        default = field.default if field.default_factory is NODEFAULT else field.default_factory()
+        codec = codec_of(field.type, STATE)
+        if isinstance(codec, UnionCodec) and default is not None:
+            codec = codec.choose(default)  # a new alternative may add a wrapper to the same default
+        return xxh3_64_hexdigest(codec.encode(default))
+    except USER_ERRORS:
+        return ""

@@ -29,7 +29,7 @@ class RowChecks(Protocol):
 
     def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None: ...
 
-    def has_changed_defaults(self, table: str) -> bool: ...
+    def has_changed_meaning(self, table: str) -> bool: ...
 
     def check_key(self, place: str, old: bytes, new: bytes) -> None: ...
 
@@ -73,7 +73,7 @@ class TableTakeover:
             )
         else:
             head, rows = saved
-            if not needs_conversion(table.type, head.signature) and not checks.has_changed_defaults(name):
+            if not needs_conversion(table.type, head.signature) and not checks.has_changed_meaning(name):
                 table.rows.load_packed(rows.packed, head.totals)
                 return
             batches = rows

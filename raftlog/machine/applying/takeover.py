@@ -5,7 +5,7 @@ checks only the rows of dicts, lists and tables whose bytes have changed. Tables
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
 
@@ -16,8 +16,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable
-from raftlog.machine.applying.stored_defaults import ChangedDefaults
-from raftlog.machine.applying.stored_names import MovedNames
+from raftlog.machine.applying.stored_names import ChangedMeanings
 from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
@@ -92,8 +91,7 @@ class Takeover:
         self._tables: TableTakeover | None = None
         self._writer: tuple[int, StoredNames] | None = None
         """The class version and the names of the code that has written the remembered rows."""
-        self._moved: MovedNames | None = None
-        self._defaults: ChangedDefaults
+        self._meanings: ChangedMeanings
         self._dropped: dict[str, None] = {}
         self._affected: set[str] = set()
         self._table = ""
@@ -121,22 +119,21 @@ class Takeover:
             () if head.deployment is None else head.deployment.names,
         )
         if writer != self._writer:
-            self._defaults = applier.run_isolated(
-                ChangedDefaults, names, applier.class_versions.newest, version
+            self._meanings = applier.run_isolated(
+                ChangedMeanings, names, applier.class_versions.newest, version
             )
             self._writer, self._rows, self._tables = writer, {}, None
-            self._moved = MovedNames(names, applier.class_versions.newest) if names else None
         saving = unwrapped_class(applier.class_versions.class_at(version))._state
         with ExitStack() as on_failure:
             on_failure.callback(setattr, self, "_tables", None)
             if saving is not None and saving.by_name:
                 state = self._restore_by_name(pieces, saving, on_failure, is_rehearsal=is_rehearsal)
-            elif saving is not None and any(map(self._defaults.affects, saving.names)):
+            elif saving is not None and any(map(self._meanings.affects, saving.names)):
                 state = self._rebuild(pieces := list(pieces), on_failure)
-                applier.run_isolated(self._check_composed_defaults, pieces)
+                applier.run_isolated(self._check_composed, pieces)
             else:  # only the class knows what its bytes mean
                 state = self._rebuild(pieces, on_failure)
-            applier.run_isolated(self._check_meaning, state)
+            applier.run_isolated(self._check_messages, state)
             on_failure.pop_all()
         return TakenOver(state, list(self._dropped), sorted(self._affected - {""}))
 
@@ -145,7 +142,7 @@ class Takeover:
         on_failure.callback(discard_machine, state.machine)
         return state
 
-    def _check_composed_defaults(self, pieces: Iterable[bytes | SharedFile]) -> None:
+    def _check_composed(self, pieces: Iterable[bytes | SharedFile]) -> None:
         """Check the attributes that a class adds to base classes which save themselves."""
         reader = StreamReader(pieces)
         extension = reader.head().extension
@@ -154,36 +151,28 @@ class Takeover:
         is_composed, chunks = detect_composed(reader.parts())
         if content := extension or (b"".join(chunks) if is_composed else b""):
             for name, old in _attributes_in(content).items():
-                self._lose_if(self._defaults.find_in_attribute(name, old))
+                self._lose_if(self._meanings.find_in_attribute(name, old))
 
-    def _check_meaning(self, state: RestoredState) -> None:
-        """Check that the class decodes pending timers and unhandled events, and reads no name as another."""
+    def _check_messages(self, state: RestoredState) -> None:
+        """Check that the class decodes pending timers and unhandled events, and keeps their meaning."""
         machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
-        values = [getattr(machine, name, None) for name in _attribute_names(machine)]
         for timer in state.tables.timers.in_order():
             if problem := machine.check(timer.call):
                 self._lose(f"a pending timer would fail: {problem}")
             elif isinstance(machine, Machine):
-                self._lose_if(self._defaults.find_in_call(timer.call))
-                with suppress(*USER_ERRORS):  # the call lacks arguments whose defaults are added later
-                    values.append(machine._commands.decode(timer.call))
+                self._lose_if(self._meanings.find_in_call(timer.call))
         for name, handler in handlers_of(newest).items():
             decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
             for event in queue.events if (queue := state.tables.outbox.queues.get(name)) else ():
                 if event.kind not in decoders:
                     continue
-                self._lose_if(self._defaults.find_in_event(event.kind, event.body))
+                self._lose_if(self._meanings.find_in_event(event.kind, event.body))
                 try:
-                    values.append(decoders[event.kind](event.body))
+                    decoders[event.kind](event.body)
                 except USER_ERRORS as error:
                     self._lose(
                         f"an unhandled event {event.kind} would never reach {name}: {describe_error(error)}"
                     )
-        self._check_names(values)
-
-    def _check_names(self, values: Iterable[object]) -> None:
-        if self._moved is not None:
-            self._lose_if(self._moved.find(values))
 
     def _restore_by_name(
         self,
@@ -254,7 +243,6 @@ class Takeover:
                     old = {name: msgspec.Raw(b"".join(rows))}
                     saving.restore(machine, [_encode(old)])
                     self._compare(old, machine)
-                    self._check_names([getattr(machine, name)])
                 else:
                     self._drop(f"{machine.name}.{name}")
         except (StateLost, SnapshotRefused, OldCodeUnusable, MemoryError, OSError):
@@ -269,14 +257,13 @@ class Takeover:
 
     def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None:
         """Check a row of the table at `place`, whose value was stored as `old` and will be stored as `new`."""
-        self._lose_if(self._defaults.find_in_row(self._table, key, old))
+        self._lose_if(self._meanings.find_in_row(self._table, key, old))
         if new is not old:
             self._compare_values(_decode(old), _decode(new), value, f"{place}[...]")
-        self._check_names((key, value))
 
-    def has_changed_defaults(self, table: str) -> bool:
+    def has_changed_meaning(self, table: str) -> bool:
         """Return whether a table's rows need `check_row` even if its signature, which lacks most defaults, is equal."""
-        return self._defaults.affects(table)
+        return self._meanings.affects(table)
 
     def check_key(self, place: str, old: bytes, new: bytes) -> None:
         """Check a key of a dict that the table at `place` encodes differently."""
@@ -345,7 +332,7 @@ class Takeover:
             if name not in new:
                 self._drop(path)
                 continue
-            self._lose_if(self._defaults.find_in_attribute(name, before))
+            self._lose_if(self._meanings.find_in_attribute(name, before))
             if before != new[name]:
                 self._compare_values(_decode(before), _decode(new[name]), getattr(machine, name, None), path)
 

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field, make_dataclass
 from enum import Enum, Flag
 from functools import partial
 from random import Random
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import msgspec
 import pytest
-from pydantic import create_model
+from pydantic import BaseModel, Field, create_model
 
 from raftlog import Context, Event, Machine, Table, command, handler
 from raftlog.core.deployment import Switch, encode_record
@@ -232,6 +232,52 @@ def test_defaults_are_compared_by_place_and_not_by_class_name(after, mapping):
         take_over(old, bank(after(2), mapping))
 
 
+@pytest.mark.parametrize("mapping", [dict, Table])
+@pytest.mark.parametrize(
+    "define, arguments",
+    [
+        (Enum, [1]),
+        (Flag, [3]),
+        (lambda name, fields: NamedTuple(name, [(each, int) for each in fields]), [1, 2]),
+        (
+            lambda name, fields: msgspec.defstruct(name, [(each, int) for each in fields], array_like=True),
+            [1, 2],
+        ),
+    ],
+    ids=["enum", "flag", "NamedTuple", "struct"],
+)
+def test_a_renamed_class_must_keep_its_order(define, arguments, mapping):
+    old = deployed(bank(before := define("Old", ["x", "y"]), mapping), Log())
+    old.machine.rows["a"] = before(*arguments)
+    take_over(old, bank(define("New", ["x", "y"]), mapping))
+    with pytest.raises(StateLost, match=r"Old\.x would turn into New\.y"):
+        take_over(old, bank(define("New", ["y", "x"]), mapping))
+
+
+def in_private_attribute(kind: type) -> tuple[type, object]:
+    class Model(BaseModel):
+        _kind: kind = kind.x
+
+    return Model, Model()
+
+
+PLACES = {
+    "key": lambda kind: (dict[kind, int], {kind.x: 1}),
+    "wrapper": lambda kind: (kind | str, kind.x),
+    "literal": lambda kind: (Literal[kind.x, kind.y], kind.x),
+    "private": in_private_attribute,
+}
+
+
+@pytest.mark.parametrize("place", PLACES.values(), ids=PLACES)
+def test_a_moved_member_is_found_in_any_place(place):
+    hint, value = place(Enum("Kind", {"x": "a", "y": "b"}))
+    old = deployed(bank(hint), Log())
+    old.machine.rows["a"] = value
+    with pytest.raises(StateLost, match=r"\.x would turn into \w+\.y"):
+        take_over(old, bank(place(Enum("Kind", {"x": "b", "y": "a"}))[0]))
+
+
 def test_only_the_stored_alternative_of_a_union_must_keep_its_default():
     first, second = sparse("A", 1, tag=1), sparse("B", 2, tag=2)
     old = deployed(bank(list[first | second]), Log())
@@ -334,6 +380,36 @@ def test_an_argument_of_a_pending_timer_keeps_its_omitted_default():
     old.apply(log.entry(sessionless(encode_call(before.lend, None))))
     with pytest.raises(StateLost, match=r"Loan\.rate would change"):
         take_over(old, lender(2))
+
+
+@pytest.mark.parametrize(
+    "before, after",
+    [
+        (1, 2),
+        (Field([1]), Field([2])),
+        (Field(default_factory=lambda: [1]), Field(default_factory=lambda: [2])),
+    ],
+    ids=["constant", "mutable", "factory"],
+)
+def test_a_pending_timer_keeps_the_default_of_a_newer_parameter(before, after):
+    class Bank(Machine):
+        @command
+        def lend(self, context: Context) -> None:
+            context.call_after(10**9, self.lend)
+
+    def lender(default: object) -> type[Machine]:
+        class Bank(Machine):
+            @command
+            def lend(self, rate: int | list[int] = default) -> None: ...
+
+        return Bank
+
+    old = deployed(Bank, log := Log())
+    old.apply(log.entry(sessionless(encode_call(Bank.lend))))
+    old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(lender(before))))))
+    take_over(old, lender(before))
+    with pytest.raises(StateLost, match=r"lend\.rate would change"):
+        take_over(old, lender(after))
 
 
 def test_the_parameters_of_a_pending_timer_must_keep_their_order():
