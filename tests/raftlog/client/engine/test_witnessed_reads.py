@@ -3,15 +3,18 @@
 import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
+from random import Random
 from tempfile import mkdtemp
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 
-from raftlog import CallFailed, Level
+from raftlog import CallFailed, Client, Level
 from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES
 from raftlog.client.probes import IDLE_SECONDS
+from raftlog.testing.client_link import SimDialer
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
 from statemachines.kv import KeyValue
@@ -224,3 +227,18 @@ async def test_a_client_stays_with_a_slow_leader_that_still_leads(world):
     async with reader_of(world) as client:
         world.network.slow(leader_of(world).name, "reader", 2_000_000)
         assert await trips(world, client) == 101
+
+
+@pytest.mark.parametrize(("reached", "expected"), [((0,), 2), ((0, 0, 1, 1), 2), ((0, 1, 2), 1)])
+def test_behind_a_proxy_only_distinct_followers_are_witnesses(reached, expected):
+    async def scenario(world):
+        hosts = [leader_of(world), *followers(world)]
+        routes = {f"proxy:{port}": f"{hosts[number].name}:2" for port, number in enumerate(reached, 1)}
+        dialer, starts_at_leader = SimDialer(world.network, "reader"), Random(0)
+        starts_at_leader.randrange = lambda _: 0
+        proxy = SimpleNamespace(dial=lambda address: dialer.dial(routes[address]))
+        async with Client(list(routes), dialer=proxy, random=starts_at_leader) as client:
+            assert set((await many_trips(world, client))[-20:]) == {expected}
+        await dialer.close()
+
+    run_cluster(scenario, nodes=5, **OPTIONS)
