@@ -25,6 +25,7 @@ from bench import (
     splitting,
     spreading,
     tables,
+    witnesses,
 )
 from bench.__main__ import main
 from bench.processes import python
@@ -129,6 +130,12 @@ def test_two_checkouts_are_compared_under_every_load(tmp_path: Path) -> None:
     rows = run_for_json(tmp_path, against.main, f"{ROOT} --rounds 1 --seconds 0.2")
     assert [row["workload"] for row in rows] == [load.name for load in STANDARD]
     assert all(row["here"] > 0 < row["there"] and row["work"]["least"] > 0 for row in rows)
+
+
+@pytest.mark.accept
+def test_reads_with_and_without_witnesses_are_measured(tmp_path: Path) -> None:
+    rows = run_for_json(tmp_path, witnesses.main, "--rounds 1 --seconds 0.1 --dead-follower")
+    assert [row["mix"] for row in rows if row["ratio"] > 0] == [mix.name for mix in witnesses.MIXES]
 
 
 @pytest.mark.accept

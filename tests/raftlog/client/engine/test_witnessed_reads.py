@@ -229,7 +229,7 @@ async def test_a_client_stays_with_a_slow_leader_that_still_leads(world):
         assert await trips(world, client) == 101
 
 
-@pytest.mark.parametrize(("reached", "expected"), [((0,), 2), ((0, 0, 1, 1), 2), ((0, 1, 2), 1)])
+@pytest.mark.parametrize("reached,expected", [((0,), 2), ((0, 0, 1, 1), 2), ((0, 1, 2), 1)])
 def test_behind_a_proxy_only_distinct_followers_are_witnesses(reached, expected):
     async def scenario(world):
         hosts = [leader_of(world), *followers(world)]
