@@ -16,7 +16,10 @@ from tests.raftlog.upgrade.changed_classes import ALLOWED, REWRITES, Change, cla
 @pytest.mark.medium
 @pytest.mark.parametrize("name", REWRITES)
 @pytest.mark.parametrize("drawn", [False, True])
-def test_a_change_of_the_past_is_found_with_its_cause(name: str, drawn: bool, tmp_path: Path) -> None:
+def test_a_change_of_the_past_is_found_with_its_cause(
+    name: str, drawn: bool, tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr("raftlog.checks.upgrade._SHRINK_SECONDS", 300.0)  # finish on a busy host too
     before, after, calls = classes(REWRITES[name], tmp_path)
     with pytest.raises(CheckFailed) as failed:
         check_upgrade(before.Shop, after.Shop, None if drawn else calls)

@@ -12,7 +12,7 @@ from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import BulkDeleted, Changed, Delete, KeyValue, Put
 from statemachines.kv.live_copy import LiveCopy
 from statemachines.kv.watch import Watch, load_prefix
-from tests.support.cluster import SimulatedCluster, client_of, cluster_test
+from tests.support.cluster import SimulatedCluster, client_of, cluster_test, leader_of
 
 
 @cluster_test(machine=KeyValue)
@@ -46,7 +46,9 @@ async def test_staleness_is_low_on_a_quiet_prefix_and_grows_without_a_majority(
         await copy.wait_for(await user.call(KeyValue.put, "elsewhere", b""))
         await asyncio.sleep(10)
         assert copy.staleness < 2.5
+        followers = [host.name for host in world.hosts if host is not leader_of(world)]
         world.network.partition(*([host.name] for host in world.hosts))
+        world.network.isolate("user", followers)  # or they would confirm reads as witnesses
         with pytest.raises(TimeoutError, match="did not reach 99"):
             await copy.wait_for(99, timeout=10)
         assert copy.staleness >= 10

@@ -20,6 +20,7 @@ from raftlog.admin.certificates import Authority
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.entry import Command
 from raftlog.machine.result import Kind
+from raftlog.machine.seal import SEALED
 from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.server import Address, Server
@@ -160,8 +161,13 @@ class Target:
         probe = Command(0, 0, 0, SESSIONS, 1, Sessions.expire.call.encode())
         for group in node.groups():
             async with asyncio.timeout(60):
-                [result] = await future_of_callback(partial(node.submit, group, [probe]))
-            assert result.kind is Kind.OK, (group, result)
+                # A requested split may be under way. It must either replace the group, or lift its seal.
+                while not node.machines.listed.topology.is_parent(group):
+                    [result] = await future_of_callback(partial(node.submit, group, [probe]))
+                    if result != SEALED:
+                        assert result.kind is Kind.OK, (group, result)
+                        break
+                    await asyncio.sleep(0.1)
         await self.check_pages()
 
     @asynccontextmanager
