@@ -38,7 +38,7 @@ def test_groups_come_and_go_while_nodes_crash_lose_entries_and_are_replaced() ->
         AddGroup(at=removed + SECOND // 2, name="a"),
         MemberChange(at=reused, how="replace-later", nodes=("n4", "n1")),
         Crash(at=reused + 300_000, nodes=("n1", "n2", "n3"), down=100_000),
-        span=reused + SECOND,
+        span=reused + 3 * SECOND,  # restarted nodes do not vote for two seconds
         snapshot=SNAPSHOTS,
     )
     seen = run_recorded(msgspec.structs.replace(made, non_members=1))
