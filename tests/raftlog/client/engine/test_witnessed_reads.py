@@ -1,6 +1,7 @@
 """Reads in one round trip, their fallbacks, and the search for a silent leader's successor, in virtual time."""
 
 import asyncio
+from collections import defaultdict
 from contextlib import asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -159,7 +160,9 @@ async def test_the_result_of_a_deposed_leader_is_discarded(world):
 @pytest.fixture
 def databases_in_files(monkeypatch, tmp_path):
     """Only a database in a file has snapshots."""
-    monkeypatch.setattr(SimPorts, "scratch", lambda *_: Path(mkdtemp(dir=tmp_path)))
+    folders = [Path(mkdtemp(dir=tmp_path)) for _ in range(3)]
+    by_host = defaultdict(folders.pop)
+    monkeypatch.setattr(SimPorts, "scratch", lambda ports, _: by_host[ports])
 
 
 @pytest.mark.usefixtures("databases_in_files")
