@@ -60,8 +60,6 @@ def test_replicas_agree_under_faults(
 ) -> None:
     # An endless insert calls Python for each row's default, which takes seconds while side effects are traced.
     monkeypatch.setattr("jepsen_like.user.monitored_machine.MAX_CALL_SECONDS", 60.0)
-    # After a change of the schema in the same command, such an insert would take minutes.
-    monkeypatch.setattr("raftlog.sqlite.command_limits.MIGRATION_STEP_FACTOR", 2)
 
     async def workload(client, random):
         if not client.shared:
