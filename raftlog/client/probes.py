@@ -13,7 +13,7 @@ from raftlog.client.options import ClientLimits
 from raftlog.core.ids import GroupId
 from raftlog.transport.client.frames import (
     MAX_PROBED_GROUPS,
-    GroupReport,
+    LeaderReport,
     Probe,
     decode_report_frame,
     encode_probe_frame,
@@ -28,10 +28,10 @@ from raftlog.transport.client.link import (
 )
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import BadTlsFiles
-from raftlog.util.event_loop import Wakeup
+from raftlog.util.event_loop import Wakeup, call_soon_if_open
 from raftlog.util.fork_safety import fork_count
 
-OnReport: TypeAlias = Callable[[GroupReport | None], None]
+OnReport: TypeAlias = Callable[[LeaderReport | None], None]
 """Receives a node's report, or None if the node cannot be reached, declines, or predates probes."""
 
 IDLE_SECONDS = 30.0
@@ -73,7 +73,7 @@ class ProbeStreams:
 
 
 class ProbeStream:
-    """One connection for probes, from its dialing to its end.
+    """Dials a node, sends probes to that node, and passes each report to its callback. Never reconnects.
 
     Invariants: each callback is called once; a callback gets only the report for a probe that was sent after `ask`.
     """
@@ -125,8 +125,7 @@ class ProbeStream:
             if link.try_ask(group):
                 return link
         if not self._wants_blocking.is_set():
-            with suppress(RuntimeError):  # the client has closed
-                self._loop.call_soon_threadsafe(self._wants_blocking.set)
+            call_soon_if_open(self._loop, self._wants_blocking.set)
         return None
 
     def end(self) -> None:
@@ -271,7 +270,7 @@ class BlockingProbes:
         self._link.send(encode_probe_frame(Probe(self._number, [group])))
         return True
 
-    def receive(self, timeout: float) -> GroupReport | None:
+    def receive(self, timeout: float) -> LeaderReport | None:
         """Return the report for the last probe, or None if that report does not arrive within `timeout` seconds."""
         try:
             while (frame := self._link.receive(timeout)) is not None:

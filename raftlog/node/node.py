@@ -77,7 +77,7 @@ from raftlog.transport.client.frames import (
     MISROUTED,
     POSITION_ONLY,
     SEALED_POSITION,
-    GroupReport,
+    LeaderReport,
     NodeFrame,
     Routing,
 )
@@ -650,15 +650,15 @@ class Node:
         replica = self._replica_for_witnesses(group)
         return None if replica is None else replica.raft.role.offer_witnesses()
 
-    def report_leader(self, group: GroupId) -> GroupReport:
+    def report_leader(self, group: GroupId) -> LeaderReport:
         """Return the response to a client's probe of a group."""
         if (replica := self._replicas.get(group)) is None:
-            return GroupReport(self._cluster_id)
+            return LeaderReport(self._cluster_id)
         raft = replica.raft
         leader = None if raft.leader is None else replica.membership.member(raft.leader)
         confirmation = None if self._replica_for_witnesses(group) is None else raft.role.confirmation()
         address = "" if leader is None else leader.client_address
-        return GroupReport(self._cluster_id, raft.state.term, address, confirmation)
+        return LeaderReport(self._cluster_id, raft.state.term, address, confirmation)
 
     def _replica_for_witnesses(self, group: GroupId) -> Replica | None:
         """Return a group's replica, unless it is about to stop serving and so takes no part in witnessed reads."""

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 
 USE_BLOCKING_CLIENT: Final = "use BlockingClient, under trio in a thread (`trio.to_thread.run_sync`)"
@@ -89,6 +89,14 @@ class LazyTimer:
         elif self._end is not None:
             self._end = None
             self._on_end()
+
+
+def call_soon_if_open(
+    loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object
+) -> None:
+    """Schedule a callback from any thread, and do nothing if the event loop has closed."""
+    with suppress(RuntimeError):
+        loop.call_soon_threadsafe(callback, *arguments)
 
 
 def future_of_callback(function: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":

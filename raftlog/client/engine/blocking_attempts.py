@@ -22,6 +22,7 @@ from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import NodeFrame, Routing, decode_node_frame, decode_runs
 from raftlog.transport.client.link import BlockingDialer, BlockingLink, LinkBroken
 from raftlog.transport.struct_codec import BadFrame
+from raftlog.util.event_loop import call_soon_if_open
 
 RunOnLoop: TypeAlias = Callable[[Coroutine[Any, Any, Result]], Result]
 """A function that runs a coroutine on the engine's event loop, and blocks until the coroutine ends."""
@@ -184,8 +185,7 @@ class BlockingAttempts:
         )
 
     def _call_soon(self, callback: Callable[..., object], *arguments: object) -> None:
-        with suppress(RuntimeError):  # the client has closed
-            self._loop.call_soon_threadsafe(callback, *arguments)
+        call_soon_if_open(self._loop, callback, *arguments)
 
     # The following methods run on the event loop.
 

@@ -10,7 +10,7 @@ from raftlog.client.address_picker import AddressPicker, ReplicaPicker
 from raftlog.client.options import ClientLimits
 from raftlog.client.probes import ProbeStreams
 from raftlog.core.ids import ClusterId, GroupId, Term
-from raftlog.transport.client.frames import GroupReport
+from raftlog.transport.client.frames import LeaderReport
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, LinkDenied, LinkFull, close_quickly
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
@@ -332,7 +332,7 @@ class Connection:
         link = self._link_timeout
         asked: set[str] = set()
 
-        def on_report(address: str, report: GroupReport | None) -> None:
+        def on_report(address: str, report: LeaderReport | None) -> None:
             asked.remove(address)
             if report is not None and link is self._link_timeout and self._is_suspected.is_set():
                 self._leave_if_replaced(address, report)
@@ -349,7 +349,7 @@ class Connection:
                 await asyncio.sleep(_SEARCH_SECONDS)
             self._is_suspected.clear()
 
-    def _leave_if_replaced(self, reporter: str, report: GroupReport) -> None:
+    def _leave_if_replaced(self, reporter: str, report: LeaderReport) -> None:
         is_newer = report.term > self.term and report.leader not in ("", self.address)
         if is_newer and self._user.cluster_id in (0, report.cluster_id) and self._user.can_resend_all():
             # Behind a proxy, the leader's own address may be unreachable.

@@ -8,7 +8,6 @@ sends it back to the queues, usually through the `RetryQueue`. `ExpiryTimer` fin
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Protocol
@@ -56,6 +55,7 @@ from raftlog.transport.client.frames import (
 )
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.struct_codec import BadFrame
+from raftlog.util.event_loop import call_soon_if_open
 from raftlog.util.fork_safety import check_same_process, fork_count
 from raftlog.util.waiting import DELAYS_LOGGER
 
@@ -377,8 +377,7 @@ class Engine:
         """Release the sequence number of a call whose caller has the outcome. Thread-safe."""
         self._sessions.release_sequences((call,))
         if self._queues.commands:  # they may wait for this sequence number, because of `ClientLimits.spread`
-            with suppress(RuntimeError):  # the client has closed
-                self._loop.call_soon_threadsafe(self._wake)
+            call_soon_if_open(self._loop, self._wake)
 
     async def resume(
         self, call: PendingCall, routing: Routing, response: NodeFrame | None, result: Result | None
@@ -420,9 +419,11 @@ class Engine:
 
     def _name_witnesses(self, queries: Sequence[PendingCall]) -> bytes:
         """Start the probes for the queries of a new frame, and return the value of `ClientFrame.witnesses`."""
+        if self.witnessed_reads is None:
+            return b""
         kind = LevelKind.LINEARIZABLE
         reads = [call for call in queries if call.level is not None and call.level.promise == kind]
-        if self.witnessed_reads is None or not reads:
+        if not reads:
             return b""
         round_ = self.witnessed_reads.begin_round()
         for call in reads:

@@ -9,7 +9,6 @@ again as ordinary reads, and the engine chooses again after a backoff.
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -20,8 +19,8 @@ from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.core.quorum import Majority
 from raftlog.core.witnesses import Confirmation, Witnesses
 from raftlog.transport.backoff import Backoff
-from raftlog.transport.client.frames import GroupReport, decode_witnesses, encode_witnesses
-from raftlog.util.event_loop import Wakeup, future_of_callback
+from raftlog.transport.client.frames import LeaderReport, decode_witnesses, encode_witnesses
+from raftlog.util.event_loop import Wakeup, call_soon_if_open, future_of_callback
 
 READS_BEFORE_WITNESSES = 8
 """How many ordinary reads precede a choice. They measure the time to beat."""
@@ -31,7 +30,7 @@ _TRIAL_PROBES = 8
 """The max probes that test a candidate. The first few may precede the move to a direct connection."""
 _MIN_GRACE_SECONDS = 0.02
 _MAX_SLOW_ROUNDS = 32
-"""By how many the slow rounds may outnumber the fast rounds before a choice is dropped."""
+"""Witnesses are dropped once they were slower than an ordinary read this many times more often than faster."""
 _PROVEN_ROUNDS = 100
 """The number of fast rounds that outweigh the cost of one fallback, and so reset the backoff."""
 _SPARE_CANDIDATES = 2
@@ -39,7 +38,7 @@ _SPARE_CANDIDATES = 2
 
 
 class Reader(Protocol):
-    """What `WitnessedReads` needs from its engine."""
+    """The engine's methods that `WitnessedReads` uses to find witnesses, and to report a later term."""
 
     @property
     def group(self) -> GroupId: ...
@@ -109,7 +108,7 @@ class WitnessedReads:
         due_at = max(self._choose_after, self._reading_since + _MIN_READING_SECONDS)
         if has_enough and self.choice is None and now >= due_at:
             self._choose_after = float("inf")
-            self._call_soon(self._is_due.set)
+            call_soon_if_open(self.loop, self._is_due.set)
 
     def record_offer(self, offer: bytes) -> None:
         """Drop the choice if the leader, its term or its voters have changed."""
@@ -128,7 +127,7 @@ class WitnessedReads:
             witness.stream.keep_until = now + IDLE_SECONDS
         return choice
 
-    def confirms(self, choice: Choice, witness: _Witness, report: GroupReport | None) -> bool:
+    def confirms(self, choice: Choice, witness: _Witness, report: LeaderReport | None) -> bool:
         """Return whether a report confirms a read. If not, drop the choice."""
         if report is None:
             witness.stream.is_responsive = False
@@ -136,7 +135,7 @@ class WitnessedReads:
             if report.confirmation == witness.confirmation:
                 return True
             if report.term > witness.confirmation.term and choice is self.choice:
-                self._call_soon(self._reader.suspect_leader)
+                call_soon_if_open(self.loop, self._reader.suspect_leader)
         self.drop(choice)
         return False
 
@@ -165,10 +164,6 @@ class WitnessedReads:
             return round_
         round_.cancel()
         return None
-
-    def _call_soon(self, callback: Callable[[], object]) -> None:
-        with suppress(RuntimeError):  # the client has closed
-            self.loop.call_soon_threadsafe(callback)
 
     # The following methods run on the event loop.
 
@@ -222,7 +217,7 @@ class WitnessedReads:
         reader = self._reader
         for attempt in range(_TRIAL_PROBES):
             began = self.loop.time()
-            report: GroupReport | None = await future_of_callback(partial(stream.ask, reader.group))
+            report: LeaderReport | None = await future_of_callback(partial(stream.ask, reader.group))
             if report is None or report.cluster_id != reader.cluster_id or report.confirmation is None:
                 return None
             node = report.confirmation.node
@@ -255,7 +250,7 @@ class ProbeRound:
         if self._timer is None:
             self._timer = self._reads.loop.call_later(self.choice.grace_seconds, self._on_timeout)
 
-    def on_report(self, witness: _Witness, report: GroupReport | None) -> None:
+    def on_report(self, witness: _Witness, report: LeaderReport | None) -> None:
         if self.is_confirmed is not None:
             return
         self._missing.remove(witness)

@@ -202,8 +202,8 @@ class Probe(msgspec.Struct, frozen=True, array_like=True):
     groups: Annotated[list[GroupId], msgspec.Meta(max_length=MAX_PROBED_GROUPS)]
 
 
-class GroupReport(msgspec.Struct, frozen=True, array_like=True):
-    """What a node knows of one group's leader."""
+class LeaderReport(msgspec.Struct, frozen=True, array_like=True):
+    """A probed node's term and leader in one group, with a confirmation if the node can be a witness."""
 
     cluster_id: ClusterId
     term: Term = 0
@@ -216,7 +216,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     """A node's response to the `Probe` with the same number, with a row for each probed group."""
 
     number: int
-    groups: list[GroupReport]
+    groups: list[LeaderReport]
 
 
 def encode_probe_frame(probe: Probe) -> bytes:

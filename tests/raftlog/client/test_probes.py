@@ -17,7 +17,7 @@ from raftlog.client.engine.engine import Engine
 from raftlog.client.engine.witnessed_reads import BlockingRound
 from raftlog.client.probes import BlockingProbes
 from raftlog.server import ServeOptions, Server
-from raftlog.transport.client.frames import GroupReport, Report, encode_report_frame
+from raftlog.transport.client.frames import LeaderReport, Report, encode_report_frame
 from raftlog.transport.client.grpc_link import GrpcDialer
 from statemachines.kv import KeyValue
 from tests.support.polling import wait_until
@@ -32,9 +32,9 @@ def test_a_late_report_never_answers_a_later_probe():
         assert probes.try_ask(0)
         assert not probes.try_ask(0)
         assert probes.receive(0) is None
-        frames.append(encode_report_frame(Report(number, [GroupReport(1, number)])))
+        frames.append(encode_report_frame(Report(number, [LeaderReport(1, number)])))
     assert probes.try_ask(0)
-    frames.append(encode_report_frame(Report(4, [GroupReport(1, 4)])))
+    frames.append(encode_report_frame(Report(4, [LeaderReport(1, 4)])))
     assert probes.receive(0).term == 4
 
 
