@@ -217,7 +217,7 @@ RESHAPED = {
     "renamed": lambda rate: tuple[sparse("Credit", rate), sparse("Loan", 2)],
     "moved": lambda rate: tuple[sparse("Loan", rate, module="c"), sparse("Loan", 2, module="b")],
     "swapped": lambda rate: tuple[sparse("Loan", rate, module="b"), sparse("Loan", 2, module="a")],
-    "in a NamedTuple": lambda rate: NamedTuple("Pair", a=sparse("Credit", rate) | None, b=loan(2)),
+    "in a NamedTuple": lambda rate: NamedTuple("Pair", [("a", sparse("Credit", rate) | None), ("b", loan(2))]),
 }
 
 
