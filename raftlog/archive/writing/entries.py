@@ -280,6 +280,12 @@ class EntryArchiver:
         self._timeout = min(max(_TIMEOUTS[0], 3 * (now() - begun), 0.8 * self._timeout), _TIMEOUTS[1])
         return response
 
+    async def begins_with_switch(self, address: str) -> bool:
+        """Return whether a node still has the group's first entry, and that entry names its code."""
+        response = await self._read(address, 1)
+        entries = _decode_and_verify(address, response, self.group, 1) if response.entries else []
+        return bool(entries) and isinstance(record_in(entries[0]), Switch)
+
     async def verify(self) -> bool:
         """Compare the last archived entry with the cluster's. Return False if the nodes have compacted it.
 

@@ -130,7 +130,7 @@ class SnapshotArchiver:
         assert self._entries.newest is not None, "no snapshot is due before a node has responded"
         (address, response), written, context = self._entries.newest, self._entries.written, self._context
         running, switches = await self._copy_class(address), self._entries.switches
-        if await self._has_all_entries(response):
+        if await self._has_all_entries(address, response):
             file = SnapshotFile(0, 0, 0)
             if switches and switches[0].entry.index == 1:
                 running = await self._copy_class(address, switches[0].code, 1)
@@ -215,11 +215,15 @@ class SnapshotArchiver:
                 return file, msgspec.structs.replace(info, command_version=version)
         return None
 
-    async def _has_all_entries(self, response: LogResponse) -> bool:
-        """Return whether the archive has the group's log from the first entry on, and the class has never changed."""
-        if self.newest_name or not response.birth or response.origin.lineage or self._entries.run_start:
+    async def _has_all_entries(self, address: str, response: LogResponse) -> bool:
+        """Return whether the archive has the group's log from the first entry on, and can tell which code ran it."""
+        entries = self._entries
+        if self.newest_name or not response.birth or entries.run_start or entries.birth:
             return False
-        return not self._entries.birth and await self._has_whole_log()
+        # A new release changes the lineage of a ready-made class, but not the code that the log names.
+        return await self._has_whole_log() and (
+            not response.origin.lineage or await entries.begins_with_switch(address)
+        )
 
     async def _has_whole_log(self) -> bool:
         catalog = await self._context.offload(

@@ -1,12 +1,23 @@
-"""Two archivers may publish different copies of a snapshot under one name."""
+"""Which snapshot an archive begins with, and what happens if two archivers publish one under the same name."""
+
+from contextlib import nullcontext
 
 import pytest
 from msgspec.structs import replace
 
+from raftlog import Archive
+from raftlog.admin.snapshots import take_snapshot
+from raftlog.archive.errors import NotArchived
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import SnapshotInfo
-from tests.raftlog.archive.sim_archivers import SECOND, archiving, count, damage_in
-from tests.support.cluster import cluster_test
+from raftlog.core.deployment import Code
+from raftlog.core.ids import META_GROUP
+from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.applying.sources import sources_of
+from tests.raftlog.archive.sim_archivers import SECOND, archiving, count, counted, damage_in
+from tests.support.cluster import SimulatedCluster, cluster_test
+from tests.support.codes import HostCodes
+from tests.support.tally import Tally
 
 
 @pytest.mark.medium
@@ -31,3 +42,35 @@ async def test_an_archiver_keeps_the_parts_of_a_snapshot_that_was_published_firs
         await count(world, 5)
     assert damage_in(tmp_path) == []
     assert list(tmp_path.glob("groups/0/parts/other-*"))
+
+
+class NextTally(Tally):
+    name = "Tally"
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("is_ready_made", [True, False])
+def test_the_first_moments_are_archived_after_an_upgrade_if_the_log_names_their_code(
+    is_ready_made, tmp_path, monkeypatch
+):
+    ready_made = Code("statemachines.tally:Tally")
+    monkeypatch.setattr(HostCodes, "code_of", lambda self, make: ready_made)
+    monkeypatch.setattr(sources_of(Tally), "code", ready_made)
+    moments, founding = [], SimulatedCluster.membership.fget
+    at_this_level = property(lambda world: replace(founding(world), versions=Versions(LEVEL, 1)))
+    monkeypatch.setattr(SimulatedCluster, "membership", at_this_level)
+
+    @cluster_test(names_code=is_ready_made)
+    async def archive_after_an_upgrade(world):
+        moments.extend(await count(world, 2))
+        world.machine = NextTally
+        for host in world.hosts:
+            await take_snapshot(world.operator(), f"{host.name}:2", META_GROUP, stall_timeout=10)
+            await host.stop()
+            await host.start()
+        async with archiving(world, tmp_path):
+            pass
+
+    archive_after_an_upgrade()
+    with nullcontext() if is_ready_made else pytest.raises(NotArchived):
+        assert [counted(Archive(tmp_path), moment) for moment, _ in moments] == [1, 2]
