@@ -37,6 +37,8 @@ _LABEL = "places"
 """The entry of `StoredNames` that holds the record."""
 _ITEMS, _KEYS = "*", "key"
 """The steps to any item or value of a container, and to any key. Other steps are a position, or "." and a key."""
+_UNKNOWN = "unknown"
+"""Stands for the hash of a default that only its factory knows. No later default is known to be equal."""
 _Search: TypeAlias = Callable[[bytes | Raw], str]
 """Describes the first affected object in an encoded value, or returns "". Data of another type has no such object."""
 _Layout: TypeAlias = tuple[str, ...]
@@ -104,12 +106,16 @@ def stored_names(machine: type[StateMachine]) -> StoredNames:
     """Return the names and defaults in a class's attributes, timers and unhandled events, for `ChangedMeanings`."""
     record = _Record()
 
-    def layouts(annotations: Mapping[str, Any]) -> dict[str, _Layout]:
-        trees = ((place, type_tree(annotations[place])) for place in sorted(annotations))
-        return {place: layout for place, tree in trees if (layout := _layout_of(tree, record.shapes))}
+    def layouts(annotations: Mapping[str, Any], *, all_defaults: bool = False) -> dict[str, _Layout]:
+        found = {
+            place: _layout_of(type_tree(annotations[place]), record.shapes, all_defaults=all_defaults)
+            for place in sorted(annotations)
+        }
+        return {place: layout for place, layout in found.items() if layout}
 
     record.attributes = {version: layouts(types) for version, types in _attribute_types(machine).items()}
-    record.messages = layouts(_message_types(machine))
+    # An attribute stores a factory's result as soon as it is restored. Timers and events keep their first bytes.
+    record.messages = layouts(_message_types(machine), all_defaults=True)
     return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if record.shapes else ()
 
 
@@ -170,9 +176,9 @@ class ChangedMeanings:
             return _search_for_members(old, new, is_flag=issubclass(classes_of(node)[0], Flag))
         moved = _moved_names(old, new)
         changed = {
-            step: field.name
+            step: f"{new.name}.{field.name} {problem}"
             for step, field in _fields(node).items()
-            if step in old.defaults and not field.required and _default_hash(field) != old.defaults[step]
+            if step in old.defaults and (problem := _why_other_default(old.defaults[step], field))
         }
         inner = {
             step: self._search_for(_at_step(old.parts, step), _at_step(types, step))
@@ -187,10 +193,7 @@ class ChangedMeanings:
             if moved:
                 return next(iter(moved.values()))
             if changed and (missing := changed.keys() - dict(parts).keys()):
-                return (
-                    f"{new.name}.{changed[min(missing)]} would change to its new default, because the object never "
-                    "stored the old one: keep the default, or assign the field in a migration"
-                )
+                return changed[min(missing)]
             for step, part in parts:
                 if (search_part := _at_step(inner, step)) and (problem := search_part(part)):
                     return str(problem)
@@ -219,13 +222,38 @@ def _search_for_members(old: _Shape, new: _Shape, *, is_flag: bool) -> _Search |
 
 
 def _moved_names(old: _Shape, new: _Shape) -> dict[str, str]:
-    """Describe each old value or position whose name is now elsewhere. A name that is gone counts as renamed."""
+    """Describe each old value or position that would, or might, get another meaning.
+
+    Nothing tells two renames from two renames and a swap. So a new name at an old number counts as a rename only if
+    the type has no other change. Text values do not depend on the order of the members.
+    """
     before, now = (old.members, new.members) if old.members else (old.positions, new.positions)
-    return {
-        key: f"{old.name}.{name} would turn into {new.name}.{now.get(key, 'nothing')}"
-        for key, name in before.items()
-        if now.get(key) != name and name in now.values()
-    }
+    changed = [key for key in before | now if before.get(key) != now.get(key)]
+    moved = {}
+    for key in filter(before.__contains__, changed):
+        problem = f"{old.name}.{before[key]} would turn into {new.name}.{now.get(key, 'nothing')}"
+        if before[key] in now.values() or now.get(key) in before.values():
+            moved[key] = problem
+        elif key in now and key.isdigit() and len(changed) > 1:
+            moved[key] = f"{problem}: to rename it, deploy that as the only change of {new.name}"
+    return moved
+
+
+def _why_other_default(old_hash: str, field: shapes.Field) -> str:
+    """Say what would happen to a field that an object lacks, or return "" if the field would keep its value."""
+    if field.required:  # the object does not decode, which is reported elsewhere
+        return ""
+    if old_hash == _UNKNOWN:
+        return (
+            "would get its value from a default factory that may have changed, because the timer or event is older "
+            "than the field: wait until the timer has ended or the event is handled"
+        )
+    if old_hash == _default_hash(field):
+        return ""
+    return (
+        "would change to its new default, because the object never stored the old one: keep the default, or assign "
+        "the field in a migration"
+    )
 
 
 def _encode_key(key: object) -> bytes:
@@ -265,9 +293,9 @@ def _at_step(parts: Mapping[str, Any], step: str) -> Any:
     return parts.get(step, None if step == _KEYS else parts.get(_ITEMS))
 
 
-def _layout_of(node: shapes.Type, known: dict[str, _Shape]) -> _Layout:
-    """Return the layout of a type, and add its shapes to `known`."""
-    found = (_shape_of(alternative, known) for alternative in _alternatives(node))
+def _layout_of(node: shapes.Type, known: dict[str, _Shape], *, all_defaults: bool = False) -> _Layout:
+    """Return the layout of a type, and add its shapes to `known`. `all_defaults` includes those that are unknown."""
+    found = (_shape_of(alternative, known, all_defaults=all_defaults) for alternative in _alternatives(node))
     by_id = {
         xxh3_64_hexdigest(_encode(shape)): shape
         for shape in found
@@ -277,14 +305,20 @@ def _layout_of(node: shapes.Type, known: dict[str, _Shape]) -> _Layout:
     return tuple(sorted(by_id))
 
 
-def _shape_of(node: shapes.Type, known: dict[str, _Shape]) -> _Shape:
+def _shape_of(node: shapes.Type, known: dict[str, _Shape], *, all_defaults: bool = False) -> _Shape:
     tags = {}
     if isinstance(node, shapes.StructType) and node.tag is not None:
         tags["0" if node.array_like else f".{node.tag_field}"] = node.tag
     defaults = {
-        step: _default_hash(field) for step, field in _fields(node).items() if _has_constant_default(field)
+        step: _default_hash(field) if _has_constant_default(field) else _UNKNOWN
+        for step, field in _fields(node).items()
+        if _has_constant_default(field) or (all_defaults and not field.required)
     }
-    parts = {step: layout for step, part in _part_types(node).items() if (layout := _layout_of(part, known))}
+    parts = {
+        step: layout
+        for step, part in _part_types(node).items()
+        if (layout := _layout_of(part, known, all_defaults=all_defaults))
+    }
     positions = {step: field.name for step, field in _fields(node).items() if _is_array(node)}
     return _Shape(
         codec_of(node, STATE).name, _is_array(node), tags, defaults, parts, positions, _members(node)

@@ -4,6 +4,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
 from enum import Enum, Flag
 from functools import partial
+from itertools import permutations, product
 from random import Random
 from typing import Literal, NamedTuple
 
@@ -134,7 +135,10 @@ def test_an_unreadable_attribute_is_named(old):
     [
         (Enum("Kind", "A B"), Enum("Kind", "Z A B"), lambda kind: kind.B, "Kind.B would turn into Kind.A"),
         (Enum("Kind", "A B C"), Enum("Kind", "A C B"), lambda kind: kind.A, ""),
-        (Enum("Kind", "A B"), Enum("Kind", "A RENAMED C"), lambda kind: kind.B, ""),
+        (Enum("Kind", "A B C"), Enum("Kind", "A RENAMED C"), lambda kind: kind.B, ""),
+        (Enum("Kind", {"A": "a", "B": "b"}), Enum("Kind", {"Y": "b", "X": "a"}), lambda kind: kind.B, ""),
+        (Enum("Kind", "A B C"), Enum("Kind", "A C"), lambda kind: kind.B, "Kind.B would turn into Kind.C"),
+        (Enum("Kind", "A B"), Enum("Kind", "A NEW B2"), lambda kind: kind.B, "the only change of Kind"),
         (Flag("Kind", "A B"), Flag("Kind", "Z A B"), lambda kind: kind.A | kind.B, "would turn into"),
         (
             NamedTuple("Pair", [("x", int), ("y", int)]),
@@ -143,7 +147,16 @@ def test_an_unreadable_attribute_is_named(old):
             "Pair.x would turn into Pair.y",
         ),
     ],
-    ids=["a new first member", "only unused members move", "a rename", "flags", "reordered fields"],
+    ids=[
+        "a new first member",
+        "only unused members move",
+        "a rename",
+        "renamed text values",
+        "a removed member",
+        "a rename and an insertion",
+        "flags",
+        "reordered fields",
+    ],
 )
 def test_a_value_must_keep_its_name(before, after, stored, problem):
     old = deployed(rows_of(before), Log())
@@ -217,7 +230,9 @@ RESHAPED = {
     "renamed": lambda rate: tuple[sparse("Credit", rate), sparse("Loan", 2)],
     "moved": lambda rate: tuple[sparse("Loan", rate, module="c"), sparse("Loan", 2, module="b")],
     "swapped": lambda rate: tuple[sparse("Loan", rate, module="b"), sparse("Loan", 2, module="a")],
-    "in a NamedTuple": lambda rate: NamedTuple("Pair", [("a", sparse("Credit", rate) | None), ("b", loan(2))]),
+    "in a NamedTuple": lambda rate: NamedTuple(
+        "Pair", [("a", sparse("Credit", rate) | None), ("b", loan(2))]
+    ),
 }
 
 
@@ -252,6 +267,36 @@ def test_a_renamed_class_must_keep_its_order(define, arguments, mapping):
     take_over(old, bank(define("New", ["x", "y"]), mapping))
     with pytest.raises(StateLost, match=r"Old\.x would turn into New\.y"):
         take_over(old, bank(define("New", ["y", "x"]), mapping))
+
+
+@pytest.mark.parametrize(
+    "define, build",
+    [
+        (Enum, lambda kind: list(kind)),
+        (
+            lambda name, fields: NamedTuple(
+                name,
+                [
+                    (
+                        each,
+                        int,
+                    )
+                    for each in fields
+                ],
+            ),
+            lambda kind: [kind(0, 1, 2)],
+        ),
+    ],
+    ids=["enum", "NamedTuple"],
+)
+def test_no_mix_of_renames_and_moves_changes_a_meaning(define, build):
+    old = deployed(bank(list[before := define("Kind", ["a", "b", "c"])]), Log())
+    old.machine.rows["a"] = build(before)
+    for order, suffixes in product(permutations("abc"), product(["", "2"], repeat=3)):
+        after = define("Kind", [name + suffix for name, suffix in zip(order, suffixes, strict=True)])
+        is_safe = order == ("a", "b", "c") and suffixes.count("2") <= 1
+        with nullcontext() if is_safe else pytest.raises(StateLost, match="would turn into"):
+            take_over(old, bank(list[after]))
 
 
 def in_private_attribute(kind: type) -> tuple[type, object]:
@@ -365,6 +410,54 @@ def test_an_unhandled_event_keeps_the_default_of_a_newer_field(define, lacking, 
         take_over(old, lender(2))
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_an_unhandled_event_must_not_depend_on_a_factory_that_may_have_changed(is_nested):
+    def lender(rate: int) -> type[Machine]:
+        terms = [("rate", int, field(default_factory=lambda: rate))]
+        kind = make_dataclass("Lent", [("terms", make_dataclass("Terms", terms))] if is_nested else terms)
+
+        class Bank(Machine, emits=[kind]): ...
+
+        @handler(Bank)
+        async def notify(event: kind) -> None: ...
+
+        return Bank
+
+    def emit(ordinal: int, terms: dict) -> None:
+        body = msgspec.msgpack.encode({"terms": terms} if is_nested else terms)
+        old.outbox.add_events([Emitted(1, 0, ordinal, "Lent", "", body)], 0)
+
+    old = deployed(lender(1), Log())
+    old.outbox.declare("cluster", [Declaration("notify", ("Lent",), 10)])
+    emit(0, {"rate": 1})
+    take_over(old, lender(2))
+    emit(1, {})
+    with pytest.raises(StateLost, match=r"\.rate would get its value from a default factory"):
+        take_over(old, lender(2))
+    assert take_over(old, lender(2), accepts_loss=True).dropped
+
+
+@pytest.mark.parametrize("mapping", [dict, Table])
+@pytest.mark.parametrize(
+    "define",
+    [
+        lambda factory: loan(field(default_factory=factory)),
+        lambda factory: sparse("Loan", msgspec.field(default_factory=factory)),
+    ],
+    ids=["dataclass", "struct"],
+)
+def test_an_attribute_stores_what_the_factory_of_a_new_field_has_returned(define, mapping):
+    def lender(rate: int) -> type[Machine]:
+        return bank(define(lambda: rate), mapping)
+
+    old = deployed(bank(before := make_dataclass("Loan", [("note", str, "")]), mapping), Log())
+    old.machine.rows["a"] = before()
+    between = deployed(lender(1), Log())
+    taken = take_over(old, type(between.machine)).state.machine
+    between.machine.restore(taken.write(taken.capture()), 1)
+    assert take_over(between, lender(2)).state.machine.rows["a"].rate == 1
+
+
 def test_an_argument_of_a_pending_timer_keeps_its_omitted_default():
     def lender(rate: int) -> type[Machine]:
         kind = msgspec.defstruct("Loan", [("rate", int, rate)], omit_defaults=True)
@@ -410,6 +503,28 @@ def test_a_pending_timer_keeps_the_default_of_a_newer_parameter(before, after):
     take_over(old, lender(before))
     with pytest.raises(StateLost, match=r"lend\.rate would change"):
         take_over(old, lender(after))
+
+
+def test_a_pending_timer_must_not_depend_on_a_factory_that_may_have_changed():
+    def lender(*fields: tuple) -> type[Machine]:
+        kind = make_dataclass("Loan", [("amount", int), *fields])
+
+        class Bank(Machine):
+            @command
+            def lend(self, context: Context, loan: kind | None) -> None:
+                context.call_after(10**9, self.lend, kind(5))
+
+        return Bank
+
+    def with_rate(rate: int) -> type[Machine]:
+        return lender(("rate", int, field(default_factory=lambda: rate)))
+
+    old = deployed(first := lender(), log := Log())
+    old.apply(log.entry(sessionless(encode_call(first.lend, None))))
+    take_over(old, with_rate(1))
+    old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(with_rate(1))))))
+    with pytest.raises(StateLost, match=r"Loan\.rate would get its value from a default factory"):
+        take_over(old, with_rate(2))
 
 
 def test_the_parameters_of_a_pending_timer_must_keep_their_order():
