@@ -10,7 +10,9 @@ from jepsen_like import simulate
 from raftlog import Kind, encode_call
 from raftlog.checks.command_log import CommandLog
 from raftlog.machine.applying.applier import Applier
-from statemachines.sql import Statement
+from raftlog.sqlite.authorizer import STEPS_PER_CHECK
+from raftlog.sqlite.command_limits import MIGRATION_STEP_FACTOR
+from statemachines.sql import Sql, Statement
 from tests.statemachines.sql.random_statements import BEGINNING, Impatient, random_statements
 from tests.support.seeds import few
 
@@ -46,6 +48,15 @@ def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> 
     assert ended.keys() == {Kind.OK, Kind.ERROR}
 
 
+class Traced(Sql):
+    """Stops an endless insert at SQLite's first count of steps, even after a change of the schema.
+
+    Each row's defaults call Python, which is slow while a simulation traces side effects.
+    """
+
+    max_steps = STEPS_PER_CHECK // MIGRATION_STEP_FACTOR - 1
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "seeds, span",
@@ -55,17 +66,12 @@ def test_copied_and_restored_databases_stay_equal(seed: int, tmp_path: Path) -> 
         pytest.param(20, "30s", marks=pytest.mark.accept),
     ],
 )
-def test_replicas_agree_under_faults(
-    seeds: int | list[int], span: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # An endless insert calls Python for each row's default, which takes seconds while side effects are traced.
-    monkeypatch.setattr("jepsen_like.user.monitored_machine.MAX_CALL_SECONDS", 60.0)
-
+def test_replicas_agree_under_faults(seeds: int | list[int], span: str) -> None:
     async def workload(client, random):
         if not client.shared:
             client.shared["begun"] = True
-            await client.call(Impatient.execute, BEGIN)
-        method = random.choice((Impatient.execute, Impatient.execute_each, Impatient.select))
+            await client.call(Traced.execute, BEGIN)
+        method = random.choice((Traced.execute, Traced.execute_each, Traced.select))
         await client.call(method, random_statements(random))
 
-    simulate(Impatient, workload, seeds=seeds, span=span, slow=None)
+    simulate(Traced, workload, seeds=seeds, span=span, slow=None)
