@@ -29,7 +29,8 @@ LEVEL = 10
 - Level 10: `DROPS_EXPIRED_DATA`, `KEEPS_EFFECTS`, `LOGS_CODE`, `MIGRATES_ATOMICALLY`, `LIMITS_CACHES` and
   `CHECKS_UPDATES`. Topics call a batch a duplicate only with proof, and erase deleted records.
   `Sql` drops the last change that its subscribers have confirmed, and `OBEYS_KEY_PRAGMAS`.
-  Its change data capture covers the cascades of drops, and cascades within a table.
+  Its change data capture covers the cascades of drops, and cascades within a table. The check of references
+  accepts binary keys.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.

@@ -251,12 +251,12 @@ class ForeignKeys:
         try:
             after = {
                 reference: rows
-                for reference, rows in broken_references(self._connection.execute_anew, unchanged).items()
+                for reference, rows in self._broken_references(unchanged).items()
                 if reference.parent.lower() not in succeeded
             }
             if self._broken_before is None and after:
                 self._connection.execute_own("rollback")
-                self._broken_before = broken_references(self._connection.execute_anew, unchanged)
+                self._broken_before = self._broken_references(unchanged)
                 if not self._newly_broken(after):
                     raise NeedsOwnTransaction
         except sqlite3.Error as error:
@@ -331,6 +331,10 @@ class ForeignKeys:
     def _advice_for(self, copies: Mapping[str, TableCopy]) -> str:
         return advice_for(copies) if self._has_modes else legacy_table_copies.advice_for(copies)
 
+    def _broken_references(self, unchanged: Collection[str]) -> "BrokenReferences":
+        # Below level 10, a key that is not UTF-8 has faulted its command, and a replay must reproduce that.
+        return broken_references(self._connection.execute_anew, unchanged, binary_keys=self._has_modes)
+
     def _newly_broken(self, after: "BrokenReferences") -> str:
         before = self._broken_before or {}
         if self.mode == "off" or self._replaced:
@@ -389,8 +393,13 @@ BrokenReferences = Mapping[Reference, list[int | None]]
 """The rowids of the rows with each broken reference. Rowids may change when a table is rebuilt."""
 
 
-def broken_references(run: Run, unchanged: Collection[str] = ()) -> BrokenReferences:
-    """Return all broken references, except those between two `unchanged` tables (named in lower case)."""
+def broken_references(
+    run: Run, unchanged: Collection[str] = (), *, binary_keys: bool = True
+) -> BrokenReferences:
+    """Return all broken references, except those between two `unchanged` tables (named in lower case).
+
+    Without `binary_keys`, a key that is not UTF-8 raises `sqlite3.OperationalError`.
+    """
     broken = dict[Reference, list[int | None]]()
     pairs = run(
         """select distinct t.name, k."table" from sqlite_schema t, pragma_foreign_key_list(t.name) k
@@ -399,7 +408,7 @@ def broken_references(run: Run, unchanged: Collection[str] = ()) -> BrokenRefere
     for table in dict.fromkeys(
         table for table, parent in pairs if not {table.lower(), parent.lower()} <= set(unchanged)
     ):
-        for reference, row in _broken_in_table(run, table):
+        for reference, row in _broken_in_table(run, table, binary_keys=binary_keys):
             broken.setdefault(reference, []).append(row)
     return broken
 
@@ -423,7 +432,7 @@ def newly_broken(before: BrokenReferences, after: BrokenReferences) -> str:
     return ""
 
 
-def _broken_in_table(run: Run, table: str) -> Iterator[tuple[Reference, int | None]]:
+def _broken_in_table(run: Run, table: str, *, binary_keys: bool) -> Iterator[tuple[Reference, int | None]]:
     """Yield each broken reference of a table with the rowid of its row."""
     try:
         violations = run(f"pragma foreign_key_check({quoted(table)})").fetchall()
@@ -438,9 +447,21 @@ def _broken_in_table(run: Run, table: str) -> Iterator[tuple[Reference, int | No
         {(number, parent) for _, row, parent, number in violations if row is not None}
     ):
         columns = run(f'select "from" from pragma_foreign_key_list({name}) where id = {number} order by seq')
-        key = ", ".join(f"cast(r.{quoted(column)} as text)" for (column,) in columns)
+        key = ", ".join(
+            f"cast(r.{quoted(column)} as {'blob' if binary_keys else 'text'})" for (column,) in columns
+        )
         for row, *values in run(
             f"select c.rowid, {key} from pragma_foreign_key_check({name}) c"
             f" join {quoted(table)} r on r._rowid_ = c.rowid where c.fkid = {number}"
         ):
-            yield Reference(table, parent, tuple(values)), row
+            yield Reference(table, parent, tuple(map(_key_text, values))), row
+
+
+def _key_text(value: bytes | str | None) -> str | None:
+    """Return a key's value as text, or as an SQL literal if it is not UTF-8."""
+    if not isinstance(value, bytes):
+        return value
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return f"x'{value.hex()}'"

@@ -4,7 +4,7 @@ import sqlite3
 
 import pytest
 
-from raftlog import SqlMachine, check_machine, command, encode_call
+from raftlog import Context, SqlMachine, check_machine, command, encode_call
 from raftlog.sqlite.command_limits import MIGRATION_STEP_FACTOR
 from raftlog.sqlite.errors import TooManySteps
 
@@ -96,6 +96,16 @@ def test_references_broken_before_a_command_do_not_fail_it() -> None:
         machine.run_without_keys("delete from marks where name = 'c'; insert into marks values ('e', 9)")
     with pytest.raises(sqlite3.IntegrityError, match=r"marks refers to \(8\) of customers"):
         machine.run_without_keys("insert into marks values ('e', 8)")
+
+
+@pytest.mark.parametrize("key", ["x'00ff'", "cast(x'00ff' as text)"])
+def test_a_broken_reference_may_have_a_key_that_is_not_utf_8(key: str) -> None:
+    machine, insert = Orders(), f"insert into orders values (30, {key})"
+    with pytest.raises(sqlite3.IntegrityError, match=r"row 30 of orders refers to \(x'00ff'\) of customers"):
+        machine.run_without_keys(insert)
+    with pytest.raises(sqlite3.OperationalError, match="UTF-8"):  # as a replay of level 9 needs
+        machine.apply(encode_call(Orders.run_without_keys, insert), Context(level=9))
+    assert machine.orders() == [(10, 1), (20, 2)]
 
 
 class Large(Orders):
