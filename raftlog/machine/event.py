@@ -321,10 +321,7 @@ class EventBuffer:
         if kind in self._encoders:
             body = self._encoders[kind](event, level)
         else:
-            try:
-                body = encode_result(event)
-            except TypeError:
-                body = encode_sorted(event, level)
+            body = _encode_plain(event, level)
         size = len(body) + len(key) + _ROW_OVERHEAD
         if self._command_size + size > MAX_BYTES_PER_COMMAND or self.size + size > MAX_BYTES_PER_ENTRY:
             raise EmittedTooMuch(
@@ -376,6 +373,18 @@ class EventBuffer:
         self._kept.clear()
         self.size = 0
         self._ordinal = -1
+
+
+def encode_event(event: AnyEvent, level: int) -> bytes:
+    """Return the body that an `EventBuffer` stores for an event at a feature level."""
+    return (_special_encoder(type(event)) or _encode_plain)(event, level)
+
+
+def _encode_plain(event: object, level: int) -> bytes:
+    try:
+        return encode_result(event)
+    except TypeError:
+        return encode_sorted(event, level)
 
 
 @cache

@@ -22,6 +22,7 @@ from msgspec import inspect as shapes
 from xxhash import xxh3_64_hexdigest
 
 from raftlog.core.deployment import StoredNames
+from raftlog.machine.atomic.value_codec import describe_type, runs_user_code
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.saving.plain_data import split_map
@@ -100,6 +101,8 @@ class _Record(msgspec.Struct):
     messages: dict[str, _Layout] = {}
     shapes: dict[str, _Shape] = {}
     """The shapes by the hash of their content, so that equal layouts mean the same at every depth."""
+    signatures: dict[str, str] = {}
+    """A hash of each message's type."""
 
 
 def stored_names(machine: type[StateMachine]) -> StoredNames:
@@ -115,8 +118,9 @@ def stored_names(machine: type[StateMachine]) -> StoredNames:
 
     record.attributes = {version: layouts(types) for version, types in _attribute_types(machine).items()}
     # An attribute stores a factory's result as soon as it is restored. Timers and events keep their first bytes.
-    record.messages = layouts(_message_types(machine), all_defaults=True)
-    return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if record.shapes else ()
+    record.messages = layouts(messages := _message_types(machine), all_defaults=True)
+    record.signatures = {place: _signature(messages[place]) for place in sorted(messages)}
+    return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if record.shapes or messages else ()
 
 
 class ChangedMeanings:
@@ -134,11 +138,24 @@ class ChangedMeanings:
         self._attributes = self._searches(
             _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)
         )
-        self._messages = self._searches(record.messages, _message_types(machine))
+        self._messages = self._searches(record.messages, messages := _message_types(machine))
+        self._retyped = {
+            place
+            for place, kind in messages.items()
+            if record.signatures.get(place) != _signature(kind) or runs_user_code(kind)
+        }
 
     def affects(self, attribute: str) -> bool:
         """Return whether a name or default within an attribute or table has changed."""
         return attribute in self._attributes
+
+    def may_convert_call(self, body: bytes) -> bool:
+        """Return whether a timer's arguments may decode to other values than under the old code."""
+        return f"command {method_name_in(body)}" in self._retyped
+
+    def may_convert_event(self, kind: str) -> bool:
+        """Return whether an event may decode to other values than under the old code."""
+        return f"event {kind}" in self._retyped
 
     def find_in_attribute(self, name: str, data: bytes | Raw) -> str:
         return search(data) if (search := self._attributes.get(name)) else ""
@@ -280,6 +297,10 @@ def _message_types(machine: type[StateMachine]) -> dict[str, Any]:
         if not (call := method.call).is_query:
             types |= {f"command {name}": shape for name, shape in zip(call.ids, call.shapes, strict=True)}
     return types
+
+
+def _signature(kind: Any) -> str:
+    return xxh3_64_hexdigest(describe_type(type_tree(kind)).encode())
 
 
 def _at_version(classes: Mapping[int, Mapping[str, Any]], version: int) -> Mapping[str, Any]:

@@ -12,14 +12,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
 import msgspec
 
 from raftlog.core.deployment import StoredNames
+from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.applying.stored_names import ChangedMeanings
 from raftlog.machine.division import unwrapped_class, unwrapped_machine
+from raftlog.machine.event import encode_event
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
+from raftlog.machine.method import Call
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.saving.shared_file import SharedFile
@@ -154,25 +157,56 @@ class Takeover:
                 self._lose_if(self._meanings.find_in_attribute(name, old))
 
     def _check_messages(self, state: RestoredState) -> None:
-        """Check that the class decodes pending timers and unhandled events, and keeps their meaning."""
+        """Check that the class decodes pending timers and unhandled events, and keeps their values and meaning."""
         machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
         for timer in state.tables.timers.in_order():
             if problem := machine.check(timer.call):
                 self._lose(f"a pending timer would fail: {problem}")
             elif isinstance(machine, Machine):
-                self._lose_if(self._meanings.find_in_call(timer.call))
+                self._lose_if(self._meanings.find_in_call(timer.call), "in a pending timer,")
+                if self._meanings.may_convert_call(timer.call) and (method := machine.method_in(timer.call)):
+                    self._compare_arguments(method.call, timer.call)
         for name, handler in handlers_of(newest).items():
             decoders = {kind: lenient_decoder(event) for kind, event in handler.kinds.items()}
             for event in queue.events if (queue := state.tables.outbox.queues.get(name)) else ():
                 if event.kind not in decoders:
                     continue
-                self._lose_if(self._meanings.find_in_event(event.kind, event.body))
+                self._lose_if(self._meanings.find_in_event(event.kind, event.body), "in an unhandled event,")
                 try:
-                    decoders[event.kind](event.body)
+                    value = decoders[event.kind](event.body)
+                    may_differ = self._meanings.may_convert_event(event.kind)
+                    new = encode_event(value, LEVEL) if may_differ else event.body
                 except USER_ERRORS as error:
                     self._lose(
                         f"an unhandled event {event.kind} would never reach {name}: {describe_error(error)}"
                     )
+                    continue
+                if new != event.body:
+                    path = f"in an unhandled event, {event.kind}"
+                    self._compare_message(_decode(event.body), _decode(new), value, path)
+
+    def _compare_arguments(self, call: Call, body: bytes) -> None:
+        """Decode a timer's valid call and encode it again, and compare the arguments."""
+        try:
+            decoded = call.decode_any_name(body)
+        except ValueError:
+            decoded = call.forbidden_defaults.decode(body)
+        values = msgspec.structs.astuple(decoded)
+        try:
+            new = call.encode(*values)
+        except TypeError as error:
+            self._lose(f"a pending timer would get other arguments: {error}")
+            return
+        if new != body:
+            arguments = zip(call.names, _decode(body)[1:], _decode(new)[1:], values, strict=False)
+            for name, before, after, value in arguments:
+                self._compare_message(before, after, value, f"in a pending timer, {call.where}.{name}")
+
+    def _compare_message(self, old: Any, new: Any, value: object, path: str) -> None:
+        """Compare a timer or an event. Its bytes stay as they are, so a removed field is no loss."""
+        for place, change in _differences(old, new, value, path):
+            if change:
+                self._lose(f"{place} {change}")
 
     def _restore_by_name(
         self,
@@ -337,40 +371,15 @@ class Takeover:
                 self._compare_values(_decode(before), _decode(new[name]), getattr(machine, name, None), path)
 
     def _compare_values(self, old: Any, new: Any, value: object, path: str) -> None:
-        """Compare decoded MessagePack. Only the restored `value` tells the rows of a dict from an object's fields."""
-        if old == new:
-            return
-        if type(old) is dict and type(new) is dict and not isinstance(value, Mapping):
-            for name, before in old.items():
-                if name == UNSET_KEY:  # lists fields, and so changes with them
-                    continue
-                if name not in new:
-                    self._drop(f"{path}.{name}")
-                elif before != new[name]:
-                    self._compare_values(before, new[name], getattr(value, str(name), None), f"{path}.{name}")
-        elif type(old) is dict and type(new) is dict and isinstance(value, Mapping):
-            for (key, before), after, row in zip(old.items(), new.values(), value.values(), strict=False):
-                if key not in new:
-                    self._lose(f"{path} would lose the key {_shown(key)}")
-                    return
-                self._compare_values(before, after, row, f"{path}[...]")
-            if len(new) < len(old):
-                self._lose(f"{path} would keep only {len(new):,} of its {len(old):,} keys")
-        elif type(old) is list and type(new) is list:
-            is_object = isinstance(value, msgspec.Struct) or hasattr(value, "_fields")
-            items = chain(value if isinstance(value, Sequence) else (), repeat(None))
-            for before, after, item in zip(old, new, items, strict=False):
-                self._compare_values(before, after, item, f"{path}[...]")
-            if len(new) < len(old) and is_object:
-                self._drop(f"the last fields of {path}")
-            elif len(new) < len(old):
-                self._lose(f"{path} would keep only {len(new):,} of its {len(old):,} items")
-        elif old == old:
-            self._lose(f"{path} would change from {_shown(old)} to {_shown(new)}")
+        for place, change in _differences(old, new, value, path):
+            if change:
+                self._lose(f"{place} {change}")
+            else:
+                self._drop(place)
 
-    def _lose_if(self, finding: str) -> None:
+    def _lose_if(self, finding: str, where: str = "a stored") -> None:
         if finding:
-            self._lose(f"a stored {finding}")
+            self._lose(f"{where} {finding}")
 
     def _lose(self, problem: str) -> None:
         if not self._accepts_loss:
@@ -380,6 +389,42 @@ class Takeover:
     def _drop(self, what: str) -> None:
         self._dropped[what] = None
         self._affected.add(self._table)
+
+
+def _differences(old: Any, new: Any, value: object, path: str) -> Iterator[tuple[str, str]]:
+    """Compare decoded MessagePack, and yield each place that differs with its change, or with "" for a removed field.
+
+    Only the restored `value` tells the rows of a dict from an object's fields.
+    """
+    if old == new:
+        return
+    if type(old) is dict and type(new) is dict and not isinstance(value, Mapping):
+        for name, before in old.items():
+            if name == UNSET_KEY:  # lists fields, and so changes with them
+                continue
+            if name not in new:
+                yield f"{path}.{name}", ""
+            elif before != new[name]:
+                yield from _differences(before, new[name], getattr(value, str(name), None), f"{path}.{name}")
+    elif type(old) is dict and type(new) is dict and isinstance(value, Mapping):
+        for (key, before), after, row in zip(old.items(), new.values(), value.values(), strict=False):
+            if key not in new:
+                yield path, f"would lose the key {_shown(key)}"
+                return
+            yield from _differences(before, after, row, f"{path}[...]")
+        if len(new) < len(old):
+            yield path, f"would keep only {len(new):,} of its {len(old):,} keys"
+    elif type(old) is list and type(new) is list:
+        is_object = isinstance(value, msgspec.Struct) or hasattr(value, "_fields")
+        items = chain(value if isinstance(value, Sequence) else (), repeat(None))
+        for before, after, item in zip(old, new, items, strict=False):
+            yield from _differences(before, after, item, f"{path}[...]")
+        if len(new) < len(old) and is_object:
+            yield f"the last fields of {path}", ""
+        elif len(new) < len(old):
+            yield path, f"would keep only {len(new):,} of its {len(old):,} items"
+    elif old == old:
+        yield path, f"would change from {_shown(old)} to {_shown(new)}"
 
 
 def _peek_head(pieces: Iterable[bytes | SharedFile]) -> tuple[SnapshotHead, Iterator[bytes | SharedFile]]:

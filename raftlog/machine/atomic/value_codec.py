@@ -36,12 +36,7 @@ class ValueCodec:
         self.place = place
         tree, own_decode = type_tree(hint), own_decoder(hint, STATE)
         self.is_immutable = is_immutable(tree)
-        self.runs_user_code = has_post_init(hint) or any(
-            field.validator
-            for node in walk_type(tree)
-            for field in getattr(getattr(node, "cls", None), "__attrs_attrs__", ())
-        )
-        """Whether decoding depends on more than the types."""
+        self.runs_user_code = runs_user_code(hint)
         # msgspec alone would drop time zones and private fields.
         has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
         is_plain = is_native(hint) and not has_times and not has_private_fields(hint)
@@ -81,6 +76,15 @@ class ValueCodec:
         raise TypeError(
             f"{self.place} cannot hold {value!r:.200}, which would come back as {restored!r:.200}: {remedy}"
         )
+
+
+def runs_user_code(hint: Any) -> bool:
+    """Return whether decoding a value depends on more than its types."""
+    return has_post_init(hint) or any(
+        field.validator
+        for node in walk_type(type_tree(hint))
+        for field in getattr(getattr(node, "cls", None), "__attrs_attrs__", ())
+    )
 
 
 def describe_type(node: shapes.Type) -> str:

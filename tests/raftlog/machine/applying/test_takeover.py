@@ -2,11 +2,15 @@
 
 from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
-from enum import Enum, Flag
+from datetime import datetime
+from decimal import Decimal
+from enum import CONFORM, Enum, Flag
 from functools import partial
 from itertools import permutations, product
 from random import Random
 from typing import Literal, NamedTuple
+from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
@@ -525,6 +529,109 @@ def test_a_pending_timer_must_not_depend_on_a_factory_that_may_have_changed():
     old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(with_rate(1))))))
     with pytest.raises(StateLost, match=r"Loan\.rate would get its value from a default factory"):
         take_over(old, with_rate(2))
+
+
+class Status(Enum):
+    UNKNOWN, PAID = range(2)
+
+
+class LenientStatus(Enum):
+    UNKNOWN = 0
+
+    @classmethod
+    def _missing_(cls, value):
+        return cls.UNKNOWN
+
+
+def with_message(hint: object, value: object, place: str) -> type[Machine]:
+    """Return a class whose command `send` leaves a value in a pending timer or in an unhandled event."""
+    kind = msgspec.defstruct("Sent", [("item", hint)], bases=(Event,))
+
+    class Post(Machine, emits=[kind]):
+        @command
+        def send(self, context: Context) -> None:
+            if place == "timer":
+                context.call_after(10**9, self.deliver, value)
+            else:
+                context.emit(kind(value))
+
+        @command
+        def deliver(self, item: hint) -> None: ...
+
+    @handler(Post)
+    async def notify(event: kind) -> None: ...
+
+    return Post
+
+
+def after_sending(hint: object, value: object, place: str) -> Applier:
+    old = deployed(machine := with_message(hint, value, place), log := Log())
+    old.outbox.declare("cluster", [Declaration("notify", ("Sent",), 10)])
+    old.apply(log.entry(sessionless(encode_call(machine.send))))
+    assert list(old.timers.in_order() if place == "timer" else old.outbox.queues["notify"].events)
+    return old
+
+
+RIGHTS = Flag("Rights", "R W X")
+CONVERSIONS = {
+    "_missing_": (Status, Status.PAID, LenientStatus),
+    "flags": (RIGHTS, RIGHTS(5), Flag("Rights", "R W", boundary=CONFORM)),
+    "set": (list[int], [1, 1, 2], frozenset[int]),
+    "rounding": (int, 2**53 + 1, float),
+}
+
+
+@pytest.mark.parametrize("place", ["timer", "event"])
+@pytest.mark.parametrize("before, value, after", CONVERSIONS.values(), ids=CONVERSIONS)
+def test_a_message_must_decode_to_its_old_value(before, value, after, place):
+    old = after_sending(before, value, place)
+    take_over(old, with_message(before, None, place))
+    with pytest.raises(StateLost, match=rf"{place}.* would"):
+        take_over(old, with_message(after, None, place))
+
+
+@pytest.mark.parametrize("place", ["timer", "event"])
+@pytest.mark.parametrize(
+    "hint, value",
+    [
+        (float, 3),
+        (float, float("nan")),
+        (Decimal, Decimal("1.10")),
+        (datetime, datetime(2027, 1, 2, tzinfo=ZoneInfo("Europe/Berlin"))),
+        (datetime, datetime(2027, 1, 2)),
+        (UUID, UUID(int=7)),
+        (bytes, b"\xff"),
+        (dict[int, str], {2: "b", 1: "a"}),
+        (dict[tuple[int, int], Status], {(2, 1): Status.PAID, (1, 2): Status.UNKNOWN}),
+        (frozenset[str], frozenset("cab")),
+        (CappedRow, CappedRow("tea", 9)),
+        (MODEL := create_model("Entry", count=(int, 0), tags=(set[int], ...)), MODEL(tags={3, 1})),
+    ],
+)
+def test_a_message_passes_if_its_type_only_grows(hint, value, place):
+    old = after_sending(hint, value, place)
+    assert take_over(old, with_message(hint | None, None, place)).dropped == []
+
+
+@pytest.mark.parametrize("place", ["timer", "event"])
+@pytest.mark.parametrize(
+    "after", [WiderRow, NarrowerRow, make_dataclass("Row", [("note", str, None)], bases=(Row,))]
+)
+def test_a_field_of_a_message_comes_and_goes(after, place):
+    old = after_sending(Row, Row("tea", 9), place)
+    assert take_over(old, with_message(after, None, place)).dropped == []
+
+
+def test_a_hook_must_not_change_the_argument_of_a_pending_timer():
+    capped = make_dataclass("Row", [], bases=(CappedRow,))  # the same name and fields
+    with pytest.raises(StateLost, match=r"Post\.deliver\.item\.count would change from 9 to 5"):
+        take_over(after_sending(Row, Row("tea", 9), "timer"), with_message(capped, None, "timer"))
+
+
+@pytest.mark.parametrize("place", ["timer", "event"])
+def test_a_message_of_an_unchanged_type_is_converted_as_before(place):
+    old = after_sending(Decimal, 5, place)
+    assert take_over(old, with_message(Decimal, None, place)).dropped == []
 
 
 def test_the_parameters_of_a_pending_timer_must_keep_their_order():
