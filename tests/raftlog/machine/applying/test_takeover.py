@@ -276,7 +276,7 @@ def test_a_renamed_class_must_keep_its_order(define, arguments, mapping):
 @pytest.mark.parametrize(
     "define, build",
     [
-        (Enum, lambda kind: list(kind)),
+        (Enum, list),
         (
             lambda name, fields: NamedTuple(
                 name,
@@ -598,7 +598,7 @@ def test_a_message_must_decode_to_its_old_value(before, value, after, place):
         (float, float("nan")),
         (Decimal, Decimal("1.10")),
         (datetime, datetime(2027, 1, 2, tzinfo=ZoneInfo("Europe/Berlin"))),
-        (datetime, datetime(2027, 1, 2)),
+        (datetime, datetime.fromisoformat("2027-01-02")),
         (UUID, UUID(int=7)),
         (bytes, b"\xff"),
         (dict[int, str], {2: "b", 1: "a"}),
