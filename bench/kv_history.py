@@ -42,7 +42,9 @@ def measure(keys: int, versions: int) -> Figures:
     write(versions)
     write(versions)
     size = memory_use().used - before
-    page = store.changes_since("", keys + versions)
+    kept = store.store_usage().history
+    assert kept is not None
+    page = store.changes_since("", kept.oldest)
     while page.has_more:
         page = store.changes_since("", page.version, after=page.after)
     times.append(time.process_time())

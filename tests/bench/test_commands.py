@@ -16,6 +16,7 @@ from bench import (
     failover,
     groups,
     growth,
+    kv_history,
     large,
     large_cluster,
     large_table,
@@ -108,6 +109,10 @@ def test_pauses_are_measured_behind_a_network(tmp_path: Path) -> None:
 def test_a_simulated_cluster_is_repaired() -> None:
     done = CliRunner().invoke(large_cluster.main, ["--nodes=6", "--shards=10", "--json"])
     assert json.loads(done.stdout)["replicas of the lost node"] == 5
+
+
+def test_a_history_that_drops_versions_in_batches_is_measured() -> None:
+    assert kv_history.measure(keys=1, versions=2500).read > 0
 
 
 def test_an_unknown_system_is_refused_by_name() -> None:
