@@ -5,7 +5,7 @@ slow each other down until all time out, and then start again.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager, suppress
 from weakref import WeakValueDictionary
 
@@ -14,6 +14,8 @@ _HOLD_SECONDS = 1.0
 """How long a dial keeps its place at most, so that the subscriptions behind it soon find out that a node is silent."""
 _MAX_SHARD_DIALS = 128
 _queues: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = WeakValueDictionary()
+_admissions: dict[Hashable, asyncio.Event] = {}
+"""For each client with a read that waits for a place, the event that ends the wait."""
 
 
 async def wait_to_dial(
@@ -36,26 +38,36 @@ async def wait_to_dial(
 
 @asynccontextmanager
 async def place_to_read(
-    shards: int, is_connected: Callable[[], bool], *, timeout: float
+    client: Hashable, shards: int, is_connected: Callable[[], bool], *, timeout: float
 ) -> AsyncIterator[None]:
     """Hold a place for a read of all shards that must first connect to them. Wait for at most `timeout` seconds.
 
     Reads over open connections need no place. Together they share frames and heartbeat rounds, and cost far less
-    than one after the other.
+    than one after the other. So the waiting reads of one `client`, which share its connections, also share a place.
     """
     free = no_dial
     if not is_connected():
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                free = await wait_to_dial(
-                    f"reads of {shards} shards", places=max(_MAX_SHARD_DIALS // shards, 1)
-                )
+                free = await _wait_for_shared_place(client, shards)
         if is_connected():  # an earlier read has connected the client meanwhile
             free()
     try:
         yield
     finally:
         free()
+
+
+async def _wait_for_shared_place(client: Hashable, shards: int) -> Callable[[], None]:
+    if (admitted := _admissions.get(client)) is not None:
+        await admitted.wait()
+        return no_dial
+    admitted = _admissions[client] = asyncio.Event()
+    try:
+        return await wait_to_dial(f"reads of {shards} shards", places=max(_MAX_SHARD_DIALS // shards, 1))
+    finally:
+        del _admissions[client]
+        admitted.set()
 
 
 def no_dial() -> None:

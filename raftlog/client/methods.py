@@ -224,6 +224,7 @@ class Calls:
     ) -> list[tuple[Result, Position]]:
         """Read each shard. Hundreds of watches that did so at once would time out together, and then start again."""
         async with place_to_read(
+            engines[0],
             len(engines),
             lambda: all(engine.is_connected for engine in engines),
             timeout=(expires_at - _now()) / 2,

@@ -355,7 +355,9 @@ class Connection:
             # Behind a proxy, the leader's own address may be unreachable.
             is_known = report.leader in self._addresses.others(self.address)
             self._addresses.set_leader_hint(report.leader if is_known else reporter)
-            self.leave_silent_node(f"the node was silent, and {report.leader} leads now")
+            # The node may only be slow, or a follower, so other groups that it leads must not avoid it.
+            self.unresponsive.add(self.address)
+            self.drop_link(f"the node was silent, and {report.leader} leads now")
 
     async def _send(self, link: Link) -> None:
         """Send the engine's frames until the link ends or has drained."""

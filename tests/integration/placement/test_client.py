@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+from unittest.mock import patch
 
 import pytest
 
@@ -24,6 +25,8 @@ from raftlog import (
     query,
     shard_of_key,
 )
+from raftlog.client.address_picker import ReplicaPicker
+from raftlog.client.router import _GroupLink
 from raftlog.machine.groups import MachineNotChanged
 from statemachines.queue import Queue
 from tests.support.cluster import SMALL, client_of, cluster_test, leader_of, wait_for_log_line
@@ -173,6 +176,33 @@ async def test_merged_events_resume_from_any_position(world):
                 await anext(client.subscribe(Added, start=start))
         with pytest.raises(HistoryChanged):
             await anext(client.machine("carts.0").subscribe(Added, start=end))
+
+
+@cluster_test()
+async def test_concurrent_reads_of_all_shards_share_the_frames_of_a_new_client(world):
+    await add_placed(world, "carts", Carts, shards=3, replicas=3)
+    with patch.object(_GroupLink, "send", autospec=True, side_effect=_GroupLink.send) as send:
+        async with client_of(world, "c", world.hosts[:1]) as client:
+            await client.call(Carts.size, USERS[0])
+            await asyncio.gather(*(client.call_with_position(Carts.total) for _ in range(400)))
+    assert 3 <= send.call_count < 20
+
+
+@cluster_test()
+async def test_a_slow_follower_of_one_shard_is_not_avoided_by_the_other_shards(world):
+    await add_placed(world, "carts", Carts, shards=3, replicas=3)
+    await asyncio.sleep(3)
+    slow = world.hosts[-1]
+
+    def starting_at_slow_node(replicas, *arguments):
+        return ReplicaPicker(sorted(replicas, reverse=True), *arguments)
+
+    with patch("raftlog.client.router.ReplicaPicker", starting_at_slow_node):
+        async with client_of(world, "c", world.hosts[:1]) as client:
+            world.network.slow(slow.name, "c", 800_000)
+            for user in IN_SHARD.values():
+                assert await client.call(Carts.size, user) == 0
+                assert not client._running_router().nodes.is_silent(f"{slow.name}:2")
 
 
 async def count_up(calls, user, stop, reader=None):
