@@ -22,6 +22,8 @@ def test_no_record_is_lost_duplicated_or_reordered_under_faults(raft_cluster):
     admin = AdminClient(brokers)
     admin.create_topics([NewTopic("t", PARTITIONS)])["t"].result(30)
     producer, consumer = ProducerThread(kafka, brokers), ConsumerThread(kafka, brokers)
+    # librdkafka 2.16 can drop its own first metadata request if a broker dies, and then does not join its group.
+    assert consumer.has_joined.wait(60)
     for fault in (raft_cluster.kill, raft_cluster.partition):
         producer.wait_for_more()
         fault("leader")
@@ -95,7 +97,8 @@ class ConsumerThread(threading.Thread):
     def __init__(self, kafka, brokers):
         super().__init__(daemon=True)
         self._consumer = kafka.Consumer({**brokers, "group.id": "g", "auto.offset.reset": "earliest"})
-        self._consumer.subscribe(["t"])
+        self.has_joined = threading.Event()
+        self._consumer.subscribe(["t"], on_assign=lambda *_: self.has_joined.set())
         self._got = [[] for _ in range(PARTITIONS)]
         self._wanted = float("inf")
         self.start()
