@@ -11,7 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from raftlog.util.clock import monotonic_seconds
@@ -25,10 +25,11 @@ FORKED_WHILE_GRPC_RAN = (
     "this process was forked while gRPC was in use, which gRPC does not survive: close every client before the fork,"
     ' or start the worker anew, such as with multiprocessing.get_context("spawn")'
 )
-_GRPC_THREAD_NAMES = ("event_engine", "grpc_global_tim", "lifeguard")
-"""The names, as truncated by the kernel, of the threads that gRPC runs while it is in use."""
+_GRPC_THREAD_NAMES = ("event_engine", "grpc_global_tim", "lifeguard", "grpc_shutdown")
+"""The names, as truncated by the kernel, of the threads that gRPC runs while it is in use or shuts down."""
 _TASKS = Path("/proc/self/task")
 """The list of this process's threads, on Linux only. On other systems, gRPC counts as running once imported."""
+_MAX_LISTINGS = 10
 _SHUTDOWN_TIMEOUT = 0.5
 """Seconds to wait before a fork for gRPC to stop its threads."""
 
@@ -82,13 +83,19 @@ class _ForkTracker:
 
 
 def is_grpc_running() -> bool:
-    for thread in _TASKS.glob("*/comm"):
-        try:
-            if thread.read_text().strip() in _GRPC_THREAD_NAMES:
-                return True
-        except OSError:  # the thread has exited
-            continue
-    return False
+    """Return whether gRPC has threads, or may have some because threads keep starting and exiting."""
+    # Linux can omit live threads from a listing during which another thread exits, so a listing must repeat.
+    previous = None
+    for _ in range(_MAX_LISTINGS):
+        threads = set(_TASKS.glob("*/comm"))
+        for thread in threads:
+            with suppress(OSError):  # the thread has exited
+                if thread.read_text().strip() in _GRPC_THREAD_NAMES:
+                    return True
+        if threads == previous:
+            return False
+        previous = threads
+    return True
 
 
 def _grpc_is_polled() -> bool:
