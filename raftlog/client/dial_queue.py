@@ -15,7 +15,7 @@ _HOLD_SECONDS = 1.0
 _MAX_SHARD_DIALS = 128
 _queues: WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = WeakValueDictionary()
 _admissions: dict[Hashable, asyncio.Event] = {}
-"""For each client with a read that waits for a place, the event that ends the wait."""
+"""Maps a client that has a read in the queue to an event, which releases its later reads when that read leaves."""
 
 
 async def wait_to_dial(
@@ -44,6 +44,7 @@ async def place_to_read(
 
     Reads over open connections need no place. Together they share frames and heartbeat rounds, and cost far less
     than one after the other. So the waiting reads of one `client`, which share its connections, also share a place.
+    `client` is any object that identifies those connections, such as the engine of the first shard.
     """
     free = no_dial
     if not is_connected():
