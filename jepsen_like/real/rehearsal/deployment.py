@@ -9,7 +9,7 @@ import signal
 import ssl
 import sys
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -297,11 +297,18 @@ def find_nginx() -> str | None:
     return shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 
 
-async def until(description: str, condition: Callable[[], Awaitable[bool]]) -> None:
-    """Poll until `condition` returns true. Raises Violation after `TIME_LIMIT`."""
+async def until(
+    description: str, condition: Callable[[], Awaitable[bool]], findings: Sequence[str] = ()
+) -> None:
+    """Poll until `condition` returns true.
+
+    Raises:
+        Violation: `TIME_LIMIT` has passed. The message ends with the last of `findings`, which `condition` may add to.
+    """
     try:
         async with asyncio.timeout(TIME_LIMIT):
             while not await condition():  # noqa: ASYNC110 - other processes send no notification
                 await asyncio.sleep(_POLL_SECONDS)
     except TimeoutError:
-        raise Violation(f"timed out after {TIME_LIMIT:g} s waiting until {description}") from None
+        message = f"timed out after {TIME_LIMIT:g} s waiting until {description}"
+        raise Violation("; ".join([message, *findings[-1:]])) from None

@@ -108,17 +108,18 @@ async def split_shards(deployment: Deployment, random: Random) -> int:
     """Shard the user's state machine, or double its shards, from the command line."""
     if not deployment.remaining_splits:
         return 0
-    shards = deployment.remaining_splits.pop(0)
+    shards, outputs = deployment.remaining_splits.pop(0), list[str]()
 
     async def is_split() -> bool:
         code, output = await deployment.administer(
             "machine", "split", CELLS, f"--shards={shards}", "--timeout=60", "--yes"
         )
+        outputs.append(f"`raftlog machine split` exited with code {code}: {output}")
         if code not in (Exit.OK, Exit.UNKNOWN, Exit.UNREACHABLE):
-            raise Violation(f"`raftlog machine split` exited with code {code}: {output}")
+            raise Violation(outputs[-1])
         return code == Exit.OK
 
-    await until(f"{CELLS} has {shards} shards", is_split)
+    await until(f"{CELLS} has {shards} shards", is_split, outputs)
     return 1
 
 
