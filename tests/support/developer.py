@@ -11,6 +11,7 @@ import urllib.error
 import urllib.request
 from contextlib import suppress
 
+from raftlog.server.http.call_runner import MAX_DEADLINE
 from tests.support.polling import wait_until
 from tests.support.processes import TIMEOUT
 
@@ -101,8 +102,10 @@ class Developer:
 
     def call(self, method, **arguments):
         """Return a call's result, or the message of its error."""
+        # A call may wait for a whole reload, which takes longer than the default timeout on a busy host.
+        url = f"{self._url}/v1/{method}?timeout={MAX_DEADLINE:g}"
         try:
-            response = _OPENER.open(f"{self._url}/v1/{method}", json.dumps(arguments).encode(), TIMEOUT)
+            response = _OPENER.open(url, json.dumps(arguments).encode(), TIMEOUT)
         except urllib.error.HTTPError as error:
             response = error
         with response:
