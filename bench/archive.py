@@ -20,6 +20,7 @@ from pathlib import Path
 from random import Random
 from statistics import median, quantiles
 
+import click
 import msgspec
 
 from bench.processes import children_cpu_seconds, cpu_used, peak_memory
@@ -136,7 +137,14 @@ def _print_worst_case_query(place: Path, node_memory: int, *question: str) -> No
     )
 
 
-def day(commands: int = 10_000_000) -> None:
+@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+def main() -> None:
+    """Measure the cost of archiving."""
+
+
+@main.command()
+@click.argument("commands", type=click.IntRange(24), default=10_000_000)
+def day(commands: int) -> None:
     """Archive a simulated day, and print the CPU time per gigabyte and the worst-case query time."""
     hour = commands // 24
     with _cluster("kv", 1) as (cluster, client, place):
@@ -188,7 +196,9 @@ async def _latencies(addresses: Sequence[str]) -> list[float]:
     return latencies
 
 
-def calls(rounds: int = 10) -> None:
+@main.command()
+@click.argument("rounds", type=click.IntRange(1), default=10)
+def calls(rounds: int) -> None:
     """Print the latency of puts with and without a running archiver."""
     latencies, share = {False: list[list[float]](), True: list[list[float]]()}, list[float]()
     with _cluster("kv", 3) as (cluster, _, place):
@@ -214,4 +224,4 @@ def calls(rounds: int = 10) -> None:
 
 
 if __name__ == "__main__":
-    {"day": day, "calls": calls}[sys.argv[1]](*map(int, sys.argv[2:]))
+    main()

@@ -24,8 +24,10 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
+import click
 import xxhash
 
+from bench.command import command as bench_command
 from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
 from raftlog import BlockingClient, CallError, Context, LocalCluster, Machine, command, query
 from raftlog.archive.files.format import numbers_in
@@ -273,14 +275,17 @@ def _raftlog(*arguments: str) -> None:
     assert done.returncode == 0, f"raftlog {' '.join(arguments)}: {done.stdout}{done.stderr}"
 
 
-def main(minutes: float = 60, moments: float = 20) -> None:
-    """Run the test on a temporary cluster."""
+@bench_command()
+@click.argument("minutes", type=click.FloatRange(0, min_open=True), default=60.0)
+@click.argument("moments", type=click.IntRange(0), default=20)
+def main(minutes: float, moments: int) -> None:
+    """Archive for MINUTES while leaders and archivers are killed, and then restore MOMENTS points in time."""
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as directory,
         raft_cluster(Path(directory), machine=MACHINES) as cluster,
     ):
-        archive_and_restore(cluster, 60 * minutes, int(moments), lambda text: print(text, flush=True))
+        archive_and_restore(cluster, 60 * minutes, moments, lambda text: print(text, flush=True))
 
 
 if __name__ == "__main__":
-    main(*map(float, sys.argv[1:]))
+    main()

@@ -5,7 +5,6 @@
 Three nodes run on this host, with their files under /var/tmp. The run fails unless the copy equals the source.
 """
 
-import sys
 import tempfile
 import threading
 import time
@@ -18,6 +17,9 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
+import click
+
+from bench.command import command
 from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
 from jepsen_like.real.system import HostFailed
 from raftlog import BlockingClient, CallError
@@ -172,8 +174,11 @@ def _retry(wait: Callable[[], T]) -> T:
     return wait()
 
 
-def main(rows: int = 1_000_000, kills: int = 6) -> None:
-    """Run the test on a temporary cluster."""
+@command()
+@click.argument("rows", type=click.IntRange(1), default=1_000_000)
+@click.argument("kills", type=click.IntRange(0), default=6)
+def main(rows: int, kills: int) -> None:
+    """Copy a table of ROWS rows through a topic while leaders are killed KILLS times."""
     with (
         tempfile.TemporaryDirectory(dir="/var/tmp") as directory,
         raft_cluster(Path(directory), machine=MACHINES) as cluster,
@@ -182,4 +187,4 @@ def main(rows: int = 1_000_000, kills: int = 6) -> None:
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main()

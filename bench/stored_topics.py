@@ -9,16 +9,17 @@ written.
 import asyncio
 import os
 import signal
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import click
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
+from bench.command import command
 from raftlog.admin import Operator
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.admin.snapshots import take_snapshot
@@ -30,7 +31,7 @@ PARTITIONS, BYTES = 4, 10_000
 _SECONDS = 600
 
 
-async def main(gigabytes: float) -> None:
+async def measure(gigabytes: float) -> None:
     """Start the nodes, fill them, and print each figure as soon as it is known."""
     with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
         (port,) = reserve_ports(1)
@@ -105,5 +106,12 @@ def read_proc_number(file: str, name: str) -> int:
     return next(int(line.split()[1]) for line in Path(file).read_text().splitlines() if line.startswith(name))
 
 
+@command()
+@click.argument("gigabytes", type=click.FloatRange(0, min_open=True), default=4.0)
+def main(gigabytes: float) -> None:
+    """Measure snapshots, restarts and catch-up of nodes that store GIGABYTES of records."""
+    asyncio.run(measure(gigabytes))
+
+
 if __name__ == "__main__":
-    asyncio.run(main(float(sys.argv[1]) if len(sys.argv) > 1 else 4))
+    main()

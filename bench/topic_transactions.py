@@ -14,6 +14,7 @@ from pathlib import Path
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
+from bench.command import command
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.client.cluster_file import reserve_ports
 from statemachines.topics.cli import MACHINE
@@ -24,7 +25,7 @@ LOADS = ((10_000, 30), (1, 300))
 _SECONDS = 120
 
 
-async def main() -> None:
+async def start_and_measure() -> None:
     """Start the nodes, measure, and print a table."""
     with tempfile.TemporaryDirectory() as directory:
         (port,) = reserve_ports(1)
@@ -81,5 +82,11 @@ def _produce(producer: Producer, count: int) -> None:
         producer.produce("t", value)
 
 
+@command()
+def main() -> None:
+    """Compare the throughput of Kafka transactions with plain producing."""
+    asyncio.run(start_and_measure())
+
+
 if __name__ == "__main__":
-    asyncio.run(main())
+    main()

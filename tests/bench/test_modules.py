@@ -1,0 +1,47 @@
+"""Every benchmark that the manual lists starts. Those without a test of their result run here, at a small size."""
+
+import re
+import shlex
+import subprocess
+
+import pytest
+from click.testing import CliRunner
+
+from bench.processes import python
+from tests.support import ROOT
+
+LISTED = sorted(set(re.findall(r"`(bench\.\w+)`", (ROOT / "docs/contributing/benchmarks.md").read_text())))
+
+
+def test_the_manual_lists_benchmarks() -> None:
+    assert "bench.growth" in LISTED
+
+
+@pytest.mark.parametrize("module", LISTED)
+def test_help_is_printed_without_measuring(module: str) -> None:
+    done = CliRunner().invoke(pytest.importorskip(module).main, ["--help"])
+    assert (done.exit_code, done.output[:6]) == (0, "Usage:")
+
+
+@pytest.mark.real
+@pytest.mark.accept
+@pytest.mark.parametrize(
+    "command, printed",
+    [
+        ("apply --rounds 1", "microseconds per command"),
+        ("archive calls 1", "the archiver took"),
+        ("archive day 24000", "values of 100 bytes"),
+        ("blocking --rounds 1 --seconds 0.1", "direct"),
+        ("crowd --files 256 --clients 300 --processes 1", "served"),
+        ("kv_bulk --keys 1000", "export"),
+        ("spread_transactions --rounds 1", "home"),
+        ("sql --rounds 1 --seconds 0.2", "{"),
+        ("starts --rounds 1", "import"),
+        ("stored_topics 0.02", "MB written"),
+        ("topic_transactions", "at a time"),
+        ("transactions --only raftlog --rounds 1", "one contended row"),
+    ],
+)
+def test_a_small_run_prints_its_figures(command: str, printed: str) -> None:
+    module, *arguments = shlex.split(f"bench.{command}")
+    assert printed in subprocess.check_output(python(module, *arguments), cwd=ROOT, text=True)
