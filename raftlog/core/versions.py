@@ -26,8 +26,9 @@ LEVEL = 10
 - Level 9: `ANNOUNCES_MEMBERS`, `STEERS_MOVES`, `FINDS_TABLE_COPIES`, `RELOADS_VIEWS`, `TOKENIZES_SQL`,
   `ANSWERS_INTERRUPTS`, `ENCODES_MORE_TYPES`, `HAS_HANDLERS`, `FAILS_OVER_FAST`, `SPLITS_SHARDS` and
   `ATTACHES_GROUPS`. SQL commits validate the order of rows.
-- Level 10: `DROPS_EXPIRED_DATA`, `KEEPS_EFFECTS`, `LOGS_CODE`, `MIGRATES_ATOMICALLY`, `LIMITS_CACHES` and
-  `CHECKS_UPDATES`. Topics call a batch a duplicate only with proof, and erase deleted records.
+- Level 10: `DROPS_EXPIRED_DATA`, `KEEPS_EFFECTS`, `LOGS_CODE`, `MIGRATES_ATOMICALLY`, `LIMITS_CACHES`,
+  `CHECKS_UPDATES`, `IGNORES_STATEMENT_CACHE` and `DROPS_DATE_TRIGGERS`.
+  Topics call a batch a duplicate only with proof, and erase deleted records.
   `Sql` drops the last change that its subscribers have confirmed, and `OBEYS_KEY_PRAGMAS`.
   Its change data capture covers the cascades of drops, and cascades within a table. The check of references
   accepts binary keys.
@@ -124,6 +125,10 @@ OBEYS_KEY_PRAGMAS = 10
 """The first level at which `drop table` obeys `pragma foreign_keys`, and otherwise warns of lost rows."""
 CHECKS_UPDATES = 10
 """The first level at which `model_copy`, `replace` and `setattr` in a command convert or reject mistyped values."""
+IGNORES_STATEMENT_CACHE = 10
+"""The first level at which SQL results do not depend on the statements that a connection has prepared or run."""
+DROPS_DATE_TRIGGERS = 10
+"""The first level at which SQL can drop or rename a table whose index or generated column has a date function."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -32,6 +32,8 @@ class Activity:
         """Whether the running work may be stopped by the growth limit, which a commit or a redo never is."""
         self.is_migrating = False
         """Whether the running command is a migration of the state machine's class."""
+        self.migration_level = 0
+        """The feature level at the log position of the running migration."""
         self.trial: Trial | None = None
         """The open dry run. It is rolled back before anything else uses the database."""
         self.is_light_trial = False

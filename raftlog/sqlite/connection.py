@@ -114,6 +114,11 @@ class RuledConnection:
         """Whether the feature level makes statements behave identically under every SQLite build and Python version."""
         return self.level >= SAME_ON_ALL_BUILDS_LEVEL
 
+    @property
+    def agreed_level(self) -> int:
+        """The level of the running command, or the level at a migration's log position, on which all replicas agree."""
+        return self.activity.migration_level if self.activity.is_migrating else self.rules.context.level
+
     def execute_own(self, sql: str, *, counted: bool = False) -> sqlite3.Cursor:
         """Execute an internal statement, which bypasses the authorizer and by default the step limit."""
         self.rules.privileged, self.rules.counts_steps = True, counted

@@ -401,12 +401,12 @@ class Database:
         """Run a migration of the state machine's class as a `command`.
 
         Replicas may disagree on the feature level between two commands, so a migration always classifies statements
-        by the rules of the first level. `level`, which must come from the log, decides only drops and change capture.
+        by the rules of the first level. `level`, which must come from the log, decides only the later corrections.
         """
 
         def run(context: Context) -> None:
             was_migrating, activity.is_migrating = activity.is_migrating, True
-            self._foreign_keys.migration_level = level
+            activity.migration_level = level
             try:
                 work(context)
             finally:
@@ -535,7 +535,7 @@ class Database:
     @property
     def agreed_level(self) -> int:
         """The `level` of a command, or the level at a migration's log position, on which all replicas agree."""
-        return self._foreign_keys.migration_level if self.is_migrating else self.level
+        return self._connection.agreed_level
 
     @property
     def time(self) -> Micros:

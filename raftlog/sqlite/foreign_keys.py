@@ -59,8 +59,6 @@ class ForeignKeys:
         """The references that were broken before the current command; None until they are needed."""
         self.default_mode = ""
         """Replicated state: the mode of a command whose caller says nothing."""
-        self.migration_level = 0
-        """The feature level at the log position of the running migration."""
         self._new_default: str | None = None
         self.mode = ""
         self._is_declared = False
@@ -271,9 +269,7 @@ class ForeignKeys:
 
     @property
     def _has_modes(self) -> bool:
-        if self._activity.is_migrating:
-            return self.migration_level >= OBEYS_KEY_PRAGMAS
-        return self._activity.in_command and self._rules.context.level >= OBEYS_KEY_PRAGMAS
+        return self._activity.in_command and self._connection.agreed_level >= OBEYS_KEY_PRAGMAS
 
     @property
     def _inherited_mode(self) -> str:

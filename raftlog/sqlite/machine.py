@@ -341,7 +341,7 @@ class SqlMachine(Machine):
         self._database = self._open_database()
         try:
             self._run_migrations(version, 0)
-        except sqlite3.IntegrityError:
+        except (sqlite3.IntegrityError, sqlite3.OperationalError):
             self._run_migrations(version, LEVEL)
 
     def _run_migrations(self, version: int, level: int) -> None:

@@ -9,6 +9,7 @@ from itertools import pairwise
 from typing import Final
 
 from raftlog.core.versions import (
+    DROPS_DATE_TRIGGERS,
     TYPES_OF_RETURNING,
 )
 from raftlog.sqlite import sql_text
@@ -157,17 +158,17 @@ class Schema:
         """Update the rowid columns and the date triggers after a statement changed tables or indexes."""
         self._record_rowid_columns(self._rules.changed_definitions)
         if self._has_date_index or self._connection.classifier().of(sql).calls(*DATE_FUNCTIONS):
-            self.create_date_triggers()
+            self.create_date_triggers(fails_on_remains=self._connection.agreed_level < DROPS_DATE_TRIGGERS)
 
-    def create_date_triggers(self) -> None:
+    def create_date_triggers(self, *, fails_on_remains: bool = False) -> None:
         """Create temporary triggers that reject rows whose index entries or generated columns use the current time.
 
         SQLite does this for its built-in date functions, but cannot for raftlog's replacements.
+
+        Args:
+            fails_on_remains: fail if a table with such triggers was dropped or renamed, as earlier levels do.
         """
-        for (name,) in self._connection.execute_own(
-            "select name from sqlite_temp_schema where type = 'trigger'"
-        ).fetchall():
-            self._connection.execute_own(f"drop trigger temp.{sql_text.quoted(name)}")
+        self._drop_date_triggers(fails_on_remains)
         # Collect the date function calls in each table's indexes and generated columns.
         checks = defaultdict[str, list[tuple[str, str]]](list)
         if self._connection.same_on_all_builds:
@@ -194,6 +195,19 @@ class Schema:
                 self._connection.execute_own(
                     f"create temp trigger {name} before {event} on main.{sql_text.quoted(table)} begin {body} end"
                 )
+
+    def _drop_date_triggers(self, fails_on_remains: bool) -> None:
+        run, triggers = self._connection.execute_own, "from sqlite_temp_schema where type = 'trigger'"
+        for (name,) in run(f"select name {triggers}").fetchall():
+            run(f"drop trigger {'' if fails_on_remains else 'if exists '}temp.{sql_text.quoted(name)}")
+        # Users' statements cannot see the temporary schema, so SQLite has left the rows of a dropped or renamed
+        # table's triggers there.
+        if run(f"select 1 {triggers}").fetchall():
+            run(self._connection.uncached("pragma writable_schema = on"))
+            try:
+                run(f"delete {triggers}")
+            finally:
+                run(self._connection.uncached("pragma writable_schema = off"))
 
     def _record_rowid_columns(self, tables: Iterable[str]) -> None:
         """Add the integer primary keys of these tables to the known rowid columns."""

@@ -8,11 +8,11 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from raftlog.core.ids import Micros
-from raftlog.core.versions import SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS
+from raftlog.core.versions import IGNORES_STATEMENT_CACHE, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite import sql_text
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
@@ -45,6 +45,10 @@ UNCOUNTED_STEPS: Final = 10 * STEPS_PER_CHECK
 """Steps up to which prepared statements are reused. Their step counters carry over, so the count is inexact."""
 _ROW_VERBS = frozenset(("select", "values", "with", "insert", "update", "delete", "replace"))
 _MIGRATION_VERBS = frozenset(("create", "alter", "drop", "reindex"))
+_BINDING_ERRORS = (
+    sqlite3.ProgrammingError, sqlite3.InterfaceError, sqlite3.DataError, ValueError, OverflowError, BufferError
+)  # fmt: skip
+"""The errors of parameters, which end a statement before it runs."""
 
 
 class Recorder(Protocol):
@@ -95,6 +99,15 @@ class Cursor(sqlite3.Cursor):
         try:
             result = call(*arguments)
         except sqlite3.Error as error:
+            # If sqlite3 cannot bind a value to a cached statement, it raises the connection's previous error, and the
+            # true error is only the context. Unlike an error that the caller is handling, that one has no traceback.
+            hidden = error.__context__
+            if (
+                isinstance(hidden, _BINDING_ERRORS)
+                and hidden.__traceback__ is None
+                and self._ruled_connection.agreed_level >= IGNORES_STATEMENT_CACHE
+            ):
+                raise hidden from None
             explained = self._ruled_connection.explained(error)
             if isinstance(explained, TooManySteps):
                 self._ruled_connection.slow.add(
@@ -167,6 +180,9 @@ class Statements:
                 cursor.execute(*_bind_by_name(self._mark_statement(sql), parameters))
             else:
                 cursor.execute(self._mark_statement(sql), parameters)
+        except _BINDING_ERRORS:
+            self._check_anew(sql)
+            raise
         finally:
             self._rules.computes_index = False
         if self._rules.is_query:
@@ -191,7 +207,16 @@ class Statements:
             if self._connection.same_on_all_builds and self._connection.classifier().of(sql).needs_single_rows
             else Cursor
         )
-        cursor.executemany(self._mark_statement(sql), parameters)
+        marked = self._mark_statement(sql)
+        if self._connection.agreed_level < IGNORES_STATEMENT_CACHE:
+            cursor.executemany(marked, parameters)
+        else:
+            if self._connection.classifier().of(sql).verb in _MIGRATION_VERBS:
+                parameters = self._rows_of_definition(sql, parameters)
+            try:  # uncached, because there may be no row to run: see `_check_anew`
+                cursor.executemany(self._connection.uncached(marked), parameters)
+            finally:
+                self._rules.computes_index = False
         self._reject_max_rowid(
             sql, self._connection.execute_own("select last_insert_rowid()").fetchone()[0], cursor.rowcount
         )
@@ -271,6 +296,21 @@ class Statements:
             if not self._activity.is_light_trial:
                 return self._connection.uncached(sql)
         return "-- command\n" + sql
+
+    def _rows_of_definition(self, sql: str, rows: Iterable[T]) -> Iterator[T]:
+        """Yield the rows of an `executemany` that changes the schema, and follow each change as `execute` does."""
+        for row in rows:
+            yield row
+            self._schema.after_change(sql)
+
+    def _check_anew(self, sql: str) -> None:
+        """Prepare a statement that has not run, and raise the error that a replica without it in its cache would get.
+
+        SQLite notices only while it runs a cached statement that the schema no longer fits the statement.
+        """
+        if self._connection.agreed_level >= IGNORES_STATEMENT_CACHE:
+            with suppress(sqlite3.ProgrammingError):  # `executemany` prepares a SELECT, and then rejects it
+                self._cursor().executemany(self._connection.uncached(sql), ())
 
     def _reject_max_rowid(self, sql: str, last: int, rows: int) -> None:
         if reason := self._row_ids.rejection(

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from raftlog import Context, SqlMachine, check_machine, command, encode_call, query
+from raftlog.core.versions import DROPS_DATE_TRIGGERS
 from raftlog.machine.applying.applier import Applier
 from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL
 from raftlog.sqlite.errors import NotReplicable
@@ -148,6 +149,28 @@ def test_replicas_with_indexes_on_dates_agree() -> None:
         "alter table seen drop column word",
     )
     check_machine(Plain, [encode_call(Plain.run, sql=sql) for sql in scripts], faults=True)
+
+
+@pytest.mark.parametrize("definition", INDEXES)
+@pytest.mark.parametrize("change", ["drop table visits", "alter table visits rename to old"])
+def test_a_table_with_an_index_on_dates_can_be_dropped_or_renamed(definition: str, change: str) -> None:
+    machine = Plain()
+    for script in (TABLE, *definition.split(";")):
+        machine.run(at(AT), sql=script)
+    with pytest.raises(sqlite3.OperationalError, match="no such trigger"):  # as old logs have recorded
+        machine.run(at(AT, level=DROPS_DATE_TRIGGERS - 1), sql=change)
+    for script in (change, TABLE, "insert into visits (at) values ('now')"):
+        machine.run(at(AT), sql=script)
+    if "old" in change:
+        with pytest.raises(NotReplicable, match="non-deterministic use of"):
+            machine.run(at(AT), sql="insert into old (at) values ('now')")
+
+
+def test_a_new_replica_runs_a_migration_that_drops_a_table_with_an_index_on_dates() -> None:
+    class Migrated(Plain):
+        migrations = (f"{TABLE}; {INDEXES[0]}", "drop table visits")
+
+    assert Migrated().run(at(AT), sql="select name from sqlite_schema") == "[]"
 
 
 def test_earlier_feature_levels_keep_the_rules_of_their_releases() -> None:
