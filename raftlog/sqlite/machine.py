@@ -79,9 +79,10 @@ class SqlMachine(Machine):
     - Django's date functions with the name of a time zone, because the nodes' tz databases may differ. They accept
       `UTC`, an offset such as `UTC+02:00`, or a zone with its rules, as the Django backend sends it.
 
-    In a query, the current time is the log time of the last command. Indexes and generated columns may use date
-    functions, but a row is rejected if it would make them read the current time. SQLite's default limits apply even
-    if a distribution raises them: 32,766 parameters, 2,000 columns and an expression depth of 1,000.
+    In a query, the current time is the log time of the last command, and a cursor's `lastrowid` is 0. Indexes and
+    generated columns may use date functions, but a write is rejected if its row would make them read the current time.
+    SQLite's default limits apply even if a distribution raises them: 32,766 parameters, 2,000 columns and an
+    expression depth of 1,000.
 
     `self.db.defer_foreign_keys()` postpones foreign key checks to the end of the command.
     `self.db.suspend_foreign_keys()` also disables actions such as `on delete cascade`. So does the statement

@@ -133,6 +133,12 @@ class RowByRowCursor(Cursor):
         return self
 
 
+class _QueryCursor(Cursor):
+    """The cursor of a query. It hides the connection's last insert, which a restored replica would not know."""
+
+    lastrowid = 0
+
+
 class Statements:
     """Executes a user's statement identically on all replicas, or rejects it."""
 
@@ -174,7 +180,7 @@ class Statements:
             sql = self._foreign_keys.run_default_pragma(sql)
         elif "application_id" in lower and self._reads_application_id(sql):
             sql = _SELECT_APPLICATION_ID
-        cursor = self._cursor()
+        cursor = self._cursor(_QueryCursor if self._rules.is_query else Cursor)
         try:
             if self._connection.same_on_all_builds:
                 cursor.execute(*_bind_by_name(self._mark_statement(sql), parameters))

@@ -208,6 +208,17 @@ def test_named_placeholders_accept_values_by_position(places: str) -> None:
     assert machine.pairs() == [(1, 2)] * 3
 
 
+def test_a_query_does_not_see_the_id_of_the_last_insert() -> None:
+    class Asking(Values):
+        @query
+        def last(self) -> int | None:
+            return self.db.execute("select 1").lastrowid
+
+    machine = Asking()
+    machine.add("insert into pairs (id) values (?)", [5])
+    assert machine.last() == 0
+
+
 def test_executemany_ignores_returned_rows() -> None:
     """Python 3.11 counts none then, and later ones fail at the second."""
     machine = Values()
