@@ -441,14 +441,9 @@ def raft_cluster(
             cluster.enable_http()
         _wait(loop, cluster.__aenter__())
         try:
-            # `ProcessCluster` waits only for group 0. The other state machines' groups start later.
-            if len(unplaced) > 1:
-                _wait(
-                    loop,
-                    cluster.until(
-                        "all state machines have a leader", partial(_all_have_leaders, cluster, len(unplaced))
-                    ),
-                )
+            # `ProcessCluster` waits only for a leader of group 0. A node may connect later, and so may other groups.
+            all_follow = partial(_all_have_leaders, cluster, len(unplaced))
+            _wait(loop, cluster.until("all state machines have a leader", all_follow))
             for name in placed:
                 flag = MachineFlag.parse(f"{name}={specs[name]}")
                 _wait(
@@ -511,11 +506,11 @@ def _counts_by_name(
 
 
 async def _all_have_leaders(cluster: ProcessCluster, count: int) -> bool:
-    """Return whether every node knows the leaders of `count` groups."""
+    """Return whether every node knows the leaders of at least `count` groups."""
     led = [
         sum(bool(group.leader) for group in status.groups) for status in (await cluster.statuses()).values()
     ]
-    return led == [count] * len(cluster.hosts)
+    return len(led) == len(cluster.hosts) and min(led) >= count
 
 
 def _wait(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:

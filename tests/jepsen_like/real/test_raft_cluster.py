@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.real import raft_cluster as real
+from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.raft_cluster import NotEqual, RaftCluster
 from jepsen_like.real.runs.log_check import read_logs
 from raftlog import CallError
@@ -206,3 +207,23 @@ def test_a_shard_leaves_a_node_and_returns(raft_cluster: RaftCluster) -> None:
     # The log of the other node still has records of the replica that it gave away.
     stored = [sorted(asyncio.run(read_logs(raft_cluster.directory / name))) for name in raft_cluster.names]
     assert sorted(stored) == [[0, 1], [0, 2]]
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_every_node_knows_the_leader_when_the_test_begins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A majority elects a leader before the last node is connected, and `raftlog compare` would leave that node out."""
+    start = ProcessCluster.__aenter__
+
+    async def start_with_a_late_node(cluster: ProcessCluster) -> ProcessCluster:
+        await start(cluster)
+        await cluster.hosts["n3"].kill()
+        await cluster.hosts["n3"].start()
+        return cluster
+
+    monkeypatch.setattr(ProcessCluster, "__aenter__", start_with_a_late_node)
+    with real.raft_cluster(tmp_path) as cluster:
+        status = cluster._wait(cluster._cluster.statuses())["n3"]
+        assert status.groups[0].leader
