@@ -401,7 +401,7 @@ class Database:
         """Run a migration of the state machine's class as a `command`.
 
         Replicas may disagree on the feature level between two commands, so a migration always classifies statements
-        by the rules of the first level. `level`, which must come from the log, decides only the later corrections.
+        by the rules of the first level. `level`, which must come from the log, is the migration's `agreed_level`.
         """
 
         def run(context: Context) -> None:

@@ -203,11 +203,11 @@ class Schema:
         # Users' statements cannot see the temporary schema, so SQLite has left the rows of a dropped or renamed
         # table's triggers there.
         if run(f"select 1 {triggers}").fetchall():
-            run(self._connection.uncached("pragma writable_schema = on"))
+            self._connection.execute_anew("pragma writable_schema = on")
             try:
                 run(f"delete {triggers}")
             finally:
-                run(self._connection.uncached("pragma writable_schema = off"))
+                self._connection.execute_anew("pragma writable_schema = off")
 
     def _record_rowid_columns(self, tables: Iterable[str]) -> None:
         """Add the integer primary keys of these tables to the known rowid columns."""

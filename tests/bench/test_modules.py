@@ -1,5 +1,6 @@
 """Every benchmark that the manual lists starts. Those without a test of their result run here, at a small size."""
 
+import importlib
 import re
 import shlex
 import subprocess
@@ -19,7 +20,7 @@ def test_the_manual_lists_benchmarks() -> None:
 
 @pytest.mark.parametrize("module", LISTED)
 def test_help_is_printed_without_measuring(module: str) -> None:
-    done = CliRunner().invoke(pytest.importorskip(module).main, ["--help"])
+    done = CliRunner().invoke(importlib.import_module(module).main, ["--help"])
     assert (done.exit_code, done.output[:6]) == (0, "Usage:")
 
 

@@ -114,7 +114,7 @@ def test_a_statement_whose_table_is_gone_fails_in_the_same_way(form) -> None:
 
 
 def test_earlier_levels_answer_as_their_releases_did() -> None:
-    """Their logs hold the results of a replica that had the statement prepared."""
+    """Below the feature level of the fix, a cached statement must still succeed, because old logs recorded that."""
     assert first_difference(after_drop("no rows"), IGNORES_STATEMENT_CACHE - 1) is not None
 
 
