@@ -343,5 +343,5 @@ __all__ = [
     "sync_file",
 ]
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 """The release version. This is its only definition: the build reads it, and CHANGELOG.md begins with it."""

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-LEVEL = 10
+LEVEL = 11
 """The highest feature level that this release supports.
 
 - Level 2: any ordinary exception in a command is returned as a fault; at level 1 some stopped the state machine.
@@ -32,6 +32,7 @@ LEVEL = 10
   `Sql` drops the last change that its subscribers have confirmed, and `OBEYS_KEY_PRAGMAS`.
   Its change data capture covers the cascades of drops, and cascades within a table. The check of references
   accepts binary keys.
+- Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS` and `KEEPS_REBUILT_TABLES`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -129,6 +130,12 @@ IGNORES_STATEMENT_CACHE = 10
 """The first level at which SQL results do not depend on the statements that a connection has prepared or run."""
 DROPS_DATE_TRIGGERS = 10
 """The first level at which SQL can drop or rename a table whose index or generated column has a date function."""
+JUDGES_FINAL_STATE = 11
+"""The first level at which a mistyped value fails a command only if the command leaves the value in the state."""
+STORES_WHOLE_ROWS = 11
+"""The first level at which a change of a row is stored, or lasts for the whole call, or fails the command."""
+KEEPS_REBUILT_TABLES = 11
+"""The first level at which dropping a table and renaming another to its name keeps the referring rows."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

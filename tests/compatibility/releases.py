@@ -16,7 +16,7 @@ from raftlog.core.versions import LEVEL
 from tests.support import ROOT
 from tests.support.processes import TIMEOUT
 
-PREVIOUS_COMMIT = "7cb4912fb2a94d7b00baad9e1524eaed44438a2d"
+PREVIOUS_COMMIT = "ed6a27e4e65133987f3e04aab3258d5552ad9593"
 """The commit of the previous release. CONTRIBUTING.md says when to change it."""
 
 _PACKAGES = ("raftlog", "statemachines", "jepsen_like")
