@@ -3,6 +3,7 @@
 import asyncio
 import queue
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextvars import ContextVar
 from typing import Protocol, TypeVar
 
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
@@ -10,6 +11,9 @@ from raftlog.util.resource_errors import one_thread_executor
 
 T = TypeVar("T")
 Piece = TypeVar("Piece")
+
+_is_feeding = ContextVar("is_feeding", default=False)
+"""Whether the current task produces pieces for which a worker thread waits."""
 
 
 class Offload(Protocol):
@@ -20,7 +24,10 @@ class Offload(Protocol):
         ...
 
     async def feed(self, pieces: AsyncIterator[Piece], consume: Callable[[Iterable[Piece]], T]) -> T:
-        """Stream pieces to a consumer that runs off the event loop, with only a few pieces in memory at a time."""
+        """Stream pieces to a consumer that runs off the event loop, with only a few pieces in memory at a time.
+
+        `pieces` may call `run`, but not `feed`.
+        """
         ...
 
     def runner(self) -> Runner:
@@ -33,18 +40,20 @@ class Offload(Protocol):
 
 
 class ThreadOffload:
-    """The `Offload` of real nodes: one worker thread."""
+    """The `Offload` of real nodes: one worker thread, and a second for the work that the first waits for."""
 
     def __init__(self, runner: Callable[[], Runner] = ThreadRunner) -> None:
         """`runner` creates the `Runner` of each state machine."""
         self._runner = runner
         self._pool = one_thread_executor("raftlog offload")
+        self._producers = one_thread_executor("raftlog producer")
 
     def runner(self) -> Runner:
         return self._runner()
 
     async def run(self, work: Callable[[], T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._pool, work)
+        pool = self._producers if _is_feeding.get() else self._pool
+        return await asyncio.get_running_loop().run_in_executor(pool, work)
 
     async def feed(self, pieces: AsyncIterator[Piece], consume: Callable[[Iterable[Piece]], T]) -> T:
         pending: queue.Queue[Piece | BaseException | None] = queue.Queue()
@@ -61,6 +70,7 @@ class ThreadOffload:
 
         consumer = loop.run_in_executor(self._pool, lambda: consume(arriving()))
         failure: BaseException | None = None
+        _is_feeding.set(True)
         try:
             async for piece in pieces:
                 await self._wait_for_consumer(free_slots, consumer)
@@ -71,6 +81,7 @@ class ThreadOffload:
             failure = error
             raise
         finally:
+            _is_feeding.set(False)
             pending.put(failure)
             if failure is not None:
                 await asyncio.wait([consumer])
@@ -87,4 +98,5 @@ class ThreadOffload:
             acquiring.cancel()
 
     def close(self) -> None:
-        self._pool.shutdown(wait=False, cancel_futures=True)
+        for pool in (self._pool, self._producers):
+            pool.shutdown(wait=False, cancel_futures=True)

@@ -209,7 +209,13 @@ class Deployer:
     @property
     def deployment(self) -> Deployment | None:
         """The newest deployment that this node knows of."""
-        return self._applier.deployment if self.standby is None else self.standby.deployment
+        standby = self._reported_standby
+        return self._applier.deployment if standby is None else standby.deployment
+
+    @property
+    def _reported_standby(self) -> Standby | None:
+        """The standby, also while a fetched snapshot interrupts it: the node's code has not changed meanwhile."""
+        return self.standby or (self._last_standby if self._queue.awaits_state else None)
 
     @property
     def is_in_force(self) -> bool:
@@ -239,7 +245,7 @@ class Deployer:
 
     @property
     def stage(self) -> Stage:
-        if (standby := self.standby) is None:
+        if (standby := self._reported_standby) is None:
             return Stage.RUNS
         return Stage.OUTDATED if self._is_outdated else standby.stage
 
@@ -393,6 +399,7 @@ class Deployer:
             self.switching.end()
             self.switching, self._reports, self._notified = None, {}, {}
         if self.standby is None and not self._queue.awaits_state:
+            self._last_standby = None  # the fetched snapshot was of the node's own code
             self._note_deployment()
             self.marks.note_progress()
         if self._raft.leads:
@@ -428,7 +435,8 @@ class Deployer:
 
     def _request_snapshot(self, index: int, crossing: Crossing | None) -> None:
         fence = self._state.fence
-        if self._raft.leads or not index:
+        # The caller has yet to see a snapshot that has just arrived. A second copy would interrupt the crossing.
+        if self._raft.leads or not index or self._state.outbox.install is not None:
             return
         if fence.min_snapshot_index != index or (crossing is not None and crossing.has_snapshot):
             fence.ask_at = min(fence.ask_at, self._state.now)
@@ -444,7 +452,7 @@ class Deployer:
             state.prepared_switch, self._is_prepared = None, False
 
     def _own_report(self) -> CodeReport:
-        state, standby, deployment = self._state, self.standby, self.deployment
+        state, standby, deployment = self._state, self._reported_standby, self.deployment
         if standby is None:
             is_usable = self._queue.can_serve and not state.fence.needs_replacement
             return CodeReport(
@@ -464,8 +472,8 @@ class Deployer:
             has_state=not standby.why_no_state,
             may_differ=self._may_differ,
             marked=None if standby.why_no_state else standby.marked,
-            crossed=standby.crossed,
-            cannot_cross=standby.cannot_cross,
+            crossed=None if self.standby is None else standby.crossed,
+            cannot_cross=None if self.standby is None else standby.cannot_cross,
             crossing_time=standby.crossing_time,
         )
 

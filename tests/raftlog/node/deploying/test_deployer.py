@@ -1,6 +1,7 @@
 """Whole nodes change their code in virtual time, and no command runs under another code than at first."""
 
 import asyncio
+from unittest.mock import Mock, patch
 
 import msgspec
 import pytest
@@ -14,6 +15,7 @@ from raftlog.core.versions import LEVEL, LOGS_CODE
 from raftlog.machine.event import BEGINNING
 from raftlog.machine.state_machine import MACHINE
 from raftlog.testing.network import NetworkConditions
+from raftlog.testing.offload import InlineOffload
 from raftlog.transport.client.consistency import Level
 from statemachines.counter import Counter
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -438,3 +440,31 @@ async def test_commands_wait_for_a_crossing_instead_of_being_rejected(world):
         await asyncio.sleep(0.0001)
     answers = submit(node_of(leader), [Command(0, 0, 0, MACHINE, Till.version, encode_call(Till.pay))])
     assert [decode_result(Till.pay, result) for result in await answers.wait()] == [2]
+
+
+@till_test()
+async def test_a_standby_stays_a_candidate_while_it_installs_a_snapshot(world):
+    feed = InlineOffload.feed
+
+    async def slow_feed(*arguments):
+        await asyncio.sleep(0.7)
+        return await feed(*arguments)
+
+    await pay(world, 2)
+    leader = leader_of(world)
+    first, second = (host for host in world.hosts if host is not leader)
+    for host in (first, second):
+        host.codes.stored.clear()
+    with patch.object(InlineOffload, "feed", slow_feed):
+        await restart(world, Dearer, first)
+        restorer = node_of(first).replica(0).restorer
+        restorer.install = Mock(wraps=restorer.install)
+        restarting = asyncio.create_task(restart(world, Dearer, second))
+        await until(lambda: deployer_of(first).standby is None, 30, interval=0.02)
+        status = deployer_of(first).status
+        assert (status.stage, status.in_force) == ("ready", deployer_of(leader).status.in_force)
+        await until(lambda: deployer_of(first).is_in_force, 4)
+        await restarting
+    assert await pay(world) == [2]
+    assert restorer.install.call_count == 1
+    assert await fees(world) == [1, 1, 2]

@@ -1,0 +1,26 @@
+"""The contract of the `Offload` port, for the real adapter and the simulator's."""
+
+import asyncio
+import threading
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from raftlog.node.offload import ThreadOffload
+from raftlog.testing.offload import InlineOffload
+
+
+@pytest.mark.parametrize("adapter", [ThreadOffload, InlineOffload])
+async def test_the_producers_of_concurrent_streams_may_offload_their_work(adapter):
+    with closing(adapter()) as offload:
+
+        async def pieces():
+            for number in range(5):
+                yield await offload.run(partial(str, number))
+
+        worker = await offload.run(threading.get_ident)
+        async with asyncio.timeout(60):
+            other = asyncio.create_task(offload.feed(pieces(), "".join))
+            assert await offload.feed(pieces(), "".join) == await other == "01234"
+        assert await offload.run(threading.get_ident) == worker
