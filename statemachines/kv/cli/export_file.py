@@ -131,8 +131,10 @@ class FileReader:
     Iteration raises `BadFile`, possibly after the last record: only then is the file known to be complete.
     """
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, *, is_base64: bool | None = None) -> None:
+        """`is_base64` says how to read a bare list of keys and values, which no tool has marked as its export."""
         self._json = _JsonStream(_text_chunks(file))
+        self._is_base64 = is_base64
         self.format = ""
         """`raftlog`, `etcd` or `consul`, once the first record is read."""
 
@@ -158,7 +160,7 @@ class FileReader:
             if isinstance(element, dict) and element.keys() & {"Key", "create_revision", "kvs"}:
                 raise self._json.error(f"this is not an export as it was written: {_EXPECTED}")
             entry = self._convert(element, _ConsulKey)
-            value = self._base64(entry.value, f"the value of {entry.key[:100]!r}")
+            value = self._decode(entry.value, f"the value of {entry.key[:100]!r}", is_bare=_is_bare(element))
             yield Record(entry.key, value, flags=int(bool(entry.flags)))
 
     def _object(self) -> Iterator[Record]:
@@ -173,9 +175,10 @@ class FileReader:
             self.format = "etcd"
             for element in self._json.elements():
                 entry = self._convert(element, _EtcdKey)
-                key = self._base64(entry.key, "a key").decode(errors="surrogateescape")
+                is_bare = "header" not in fields and _is_bare(element)
+                key = self._decode(entry.key, "a key", is_bare=is_bare).decode(errors="surrogateescape")
                 keys, values = keys + 1, values + (entry.value is not None)
-                value = self._base64(entry.value, f"the value of {key[:100]!r}")
+                value = self._decode(entry.value, f"the value of {key[:100]!r}", is_bare=is_bare)
                 yield Record(key, value, leased=entry.lease not in (0, "0"))
         if fields.get("format") == FORMAT:
             yield from self._own(fields, self._json.values())
@@ -229,11 +232,30 @@ class FileReader:
                 f"this is not a key in {self.format}'s format: {str(error)[:200]}"
             ) from None
 
+    def _decode(self, text: str | None, what: str, *, is_bare: bool) -> bytes:
+        """Return the bytes of a key or value. Plain words such as `true` are valid base64 too."""
+        if self._is_base64 is False:
+            try:
+                return (text or "").encode()
+            except UnicodeEncodeError:
+                raise self._json.error(f"{what} is not valid Unicode") from None
+        if self._is_base64 is None and is_bare and text:
+            raise self._json.error(
+                f"the file lacks the other fields of {self.format}'s export, so {what} may be plain text or "
+                "base64: pass --plain or --base64"
+            )
+        return self._base64(text, what)
+
     def _base64(self, text: str | None, what: str) -> bytes:
         try:
             return a2b_base64(text or "", strict_mode=True)
         except ValueError:
             raise self._json.error(f"{what} is not in base64, as {self.format}'s format requires") from None
+
+
+def _is_bare(element: dict[str, Any]) -> bool:
+    """Return whether a key lacks the fields that Consul and etcd always write."""
+    return element.keys().isdisjoint(("flags", "create_revision", "mod_revision"))
 
 
 def _check_etcd_result(fields: dict[str, Any], keys: int, values: int) -> None:

@@ -96,10 +96,21 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     help="Import the keys that had a lease or session, with this TTL; `inf` makes them permanent.",
 )
 @click.option("--skip-invalid", is_flag=True, help="Skip the keys that the store cannot hold.")
+@click.option(
+    "--base64/--plain",
+    "is_base64",
+    default=None,
+    help='How the values of a list like [{"key": ..., "value": ...}] are written. Exports need neither flag.',
+)
 @click.option("--dry-run", is_flag=True, help="Only validate the file.")
 @click.pass_obj
 def import_(
-    raftlog: Invocation, file: BinaryIO, lease_ttl: float | None, skip_invalid: bool, dry_run: bool
+    raftlog: Invocation,
+    file: BinaryIO,
+    lease_ttl: float | None,
+    skip_invalid: bool,
+    dry_run: bool,
+    is_base64: bool | None = None,
 ) -> None:
     """Write the keys of FILE, overwriting existing keys and keeping all others. `-` is standard input.
 
@@ -131,7 +142,9 @@ def import_(
                 pipe, file = file, stack.enter_context(TemporaryFile())
                 shutil.copyfileobj(pipe, file)
                 bar.remove_task(task)
-            reader = FileReader(bar.wrap_file(file, file.seek(0, os.SEEK_END), description="checking"))
+            reader = FileReader(
+                bar.wrap_file(file, file.seek(0, os.SEEK_END), description="checking"), is_base64=is_base64
+            )
             try:
                 keys = Import(reader, stack.enter_context(TemporaryFile()), lease_ttl=lease_ttl)
             except BadFile as error:

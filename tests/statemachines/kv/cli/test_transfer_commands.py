@@ -57,8 +57,16 @@ def test_keys_that_do_not_fit_are_named_and_change_nothing(node: str, tmp_path: 
     summary = json.loads(kv(node, "import", file, "--skip-invalid", "--json").out)
     assert summary["counts"] == {"key_not_utf8": 1, "key_too_long": 1, "value_too_large": 1}
     file.write_text('[{"key":"bad/x","value":"MQ=="},{"key":"bad/x","value":"Mg=="}]')
-    assert "twice" in kv(node, "import", file).error
+    assert "twice" in kv(node, "import", file, "--base64").error
     assert contents(node, "bad/") == {"bad/fine": b"1"}
+
+
+@pytest.mark.medium
+def test_a_bare_list_is_read_as_the_caller_says(node: str, tmp_path: Path) -> None:  # noqa: F811
+    (file := tmp_path / "list.json").write_text('[{"key":"bare/x","value":"ZERO"}]')
+    assert (kv(node, "import", file).code, contents(node, "bare/")) == (FAILED, {})
+    for flag, value in (("--plain", b"ZERO"), ("--base64", b"dDN")):
+        assert (kv(node, "import", file, flag).code, contents(node, "bare/")) == (0, {"bare/x": value})
 
 
 @pytest.mark.slow
