@@ -20,6 +20,7 @@ from difflib import SequenceMatcher
 from importlib import import_module
 from itertools import chain
 from pathlib import Path
+from stat import S_IROTH, S_IXOTH
 
 import msgspec
 
@@ -160,6 +161,7 @@ class SourceStore:
             OSError: the sources cannot be written.
         """
         self._update(has_run=False)
+        _restrict_copies(self._folder)
 
     def store(self) -> None:
         """Store the current class's sources, mark the class as last run, and remove the oldest classes.
@@ -210,7 +212,8 @@ class SourceStore:
             _sync_folders(target)
             return
         for source in self._sources:
-            _write_file(unfinished / f"{source.name}.py", source.text.encode(errors="surrogatepass"), mode)
+            content = source.text.encode(errors="surrogatepass")
+            _write_file(unfinished / f"{source.name}.py", content, mode & _allowed_mode(source.file))
         shutil.rmtree(target, ignore_errors=True)
         unfinished.rename(target)
         _sync_folders(target, self._folder, self._folder.parent)
@@ -218,6 +221,25 @@ class SourceStore:
     @property
     def _mode(self) -> int:
         return self._folder.parent.stat().st_mode & 0o777
+
+
+def _allowed_mode(original: str) -> int:
+    """Return the permissions that a copy of a source file may have. The copy may belong to another group."""
+    with suppress(OSError):
+        path = Path(original).resolve()
+        if path.stat().st_mode & S_IROTH and all(each.stat().st_mode & S_IXOTH for each in path.parents):
+            return 0o666
+    return 0o600
+
+
+def _restrict_copies(parent: Path) -> None:
+    """Make the stored modules as private as their originals are now. Releases before 0.6.0 ignored those modes."""
+    with suppress(OSError):
+        for folder in _stored_classes(parent):
+            for module in index.modules if (index := _read_index(folder)) else ():
+                with suppress(OSError):
+                    file = folder / f"{module.name}.py"
+                    file.chmod(file.stat().st_mode & _allowed_mode(module.file))
 
 
 def _read_index(folder: Path) -> StoredClass | None:

@@ -175,7 +175,14 @@ class SnapshotArchiver:
             if keys := context.files.keys.fingerprint:
                 running = msgspec.structs.replace(running, sources_id=f"{keys}/{running.sources_id}")
             sources = msgspec.msgpack.encode({source.name: source.content for source in running.sources})
-            await self._write(context.files.code_name(running.sources_id), sources)
+            if await self._write(context.files.code_name(running.sources_id), sources) and not keys:
+                modules = ", ".join(
+                    sorted(each.name for each in running.sources if each.name.endswith(".py"))
+                )
+                context.on_event(
+                    f"{running.name}: the archive holds the source code of {modules} unencrypted, with any "
+                    "passwords in it (`raftlog docs archive#encryption`)"
+                )
         return running
 
     async def _copy_switch(
@@ -344,9 +351,11 @@ class SnapshotArchiver:
 
         return tuple(f"{part}.{keys}" if is_taken(part) else part for part in parts)
 
-    async def _write(self, name: str, content: bytes) -> None:
-        await self._context.offload(lambda: self._context.files.write(name, compress(content)))
+    async def _write(self, name: str, content: bytes) -> bool:
+        """Write a file, and return whether it is new."""
+        is_new = await self._context.offload(lambda: self._context.files.write(name, compress(content)))
         self._context.verifier.record_intact(name)
+        return bool(is_new)
 
     def _info(
         self, running: RunningClass, response: LogResponse, parts: tuple[str, ...], size: int

@@ -127,7 +127,9 @@ def history(tmp_path_factory) -> Path:
                 succeed("backup", address, "--to", folder / "backup")
             # The node keeps two snapshots, so the archive gets none of the first deployment.
             if number == len(RATES) - 1:
-                succeed("archive", address, "--to", folder / "archive", "--once")
+                done = raftlog("archive", address, "--to", folder / "archive", "--once")
+                assert done.code == 0, done
+                assert (done.out + done.err).count("source code of points.py unencrypted") == len(set(RATES))
     return folder
 
 
