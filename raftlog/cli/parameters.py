@@ -133,7 +133,7 @@ class RetentionLimit(click.ParamType[Any]):
     """A duration or size beyond which stored data is dropped, and which therefore needs a unit.
 
     Scripts of earlier releases pass bare numbers, so these keep their meaning, with a warning. A command calls
-    `confirm_unit` before it lowers a limit on existing data.
+    `confirm_unit` before a limit drops existing data.
 
     Example:
         @click.option("--age", type=RetentionLimit(Seconds(1, destructive=True), "seconds"))

@@ -396,6 +396,8 @@ class OperatorService:
         newest = node.snapshot_to_copy(group)
         if progress.writing:
             _check_disk(node, group)
+        if not accepts_export and newest is not None and newest.meta.last.index >= covers:
+            _check_keeps_up(node, group)
         return SnapshotProgress(
             covers=covers,
             newest=None if newest is None else taken_snapshot(newest),
@@ -564,6 +566,15 @@ def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -
         raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {replay.warning}")
     if replay.mismatch is not None:
         raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
+
+
+def _check_keeps_up(node: Node, group: GroupId) -> None:
+    """Raise `CallRefused` if a replica has nothing new to save only because it cannot store or apply entries."""
+    replica = node.replica(group)
+    problem = replica.apply_queue.problem if replica.applied < replica.status().committed else None
+    if problem or replica.context.wal.full:
+        reason = problem or "its disk is full; free some space"
+        raise CallRefused(Code.FAILED_PRECONDITION, f"its last snapshot may lack later writes: {reason}")
 
 
 def _check_disk(node: Node, group: GroupId) -> None:

@@ -274,8 +274,8 @@ def _machine_lines(machine: MachineContents) -> list[str]:
 def verify_command(invocation: Invocation, place: str, key: Path | None, add_checksums: bool = False) -> None:
     """Read the whole archive at PLACE and list every damaged or missing file.
 
-    Without --key, encrypted files are compared with their checksums. Exit code 0: the archive is sound; 5: it is
-    damaged; 1: files have no checksum, so only --key can verify them.
+    Without --key, encrypted files are compared with their checksums. Files without a checksum get a warning, because
+    only --key can verify them. Exit code 0: no damage was found; 5: the archive is damaged.
 
     A damaged snapshot loses no moment if an earlier snapshot leads to the same entries. A damaged file of entries
     loses the moments up to the next snapshot. A missing marks/ folder counts as damage, because it records where
@@ -294,12 +294,15 @@ def verify_command(invocation: Invocation, place: str, key: Path | None, add_che
     if problems:
         failed = CommandFailed(f"the archive is damaged, in {len(problems):,} places", Exit.DAMAGED)
     elif unverified:
-        failed = CommandFailed(
-            f"{len(unverified):,} files need their secret key to be verified: run {ADD_CHECKSUMS} once"
-        )
+        warning = f"{len(unverified):,} files need their secret key to be verified: run {ADD_CHECKSUMS} once"
+        if add_checksums:
+            failed = CommandFailed(warning)
+        else:
+            click.echo(f"warning: {warning}", err=True)
+            lines.append("all files are there")
     else:
         lines.append("sound" if is_read else "all files are there, and match their checksums")
-    value = {"sound": failed is None, "read": is_read, "problems": problems}
+    value = {"sound": not (problems or unverified), "read": is_read, "problems": problems}
     invocation.report(value | ({"unverified": unverified} if unverified else {}), *lines, failed=failed)
 
 

@@ -35,8 +35,8 @@ _Row = dict[str, object]
 def command(invocation: Invocation, stall_timeout: float, machine: str | None) -> None:
     """Make each node at ADDR... take a snapshot now (default: RAFTLOG_NODES, else 127.0.0.1:7001).
 
-    A node that has applied nothing since its last snapshot reports that snapshot. Exit code 0: every node has a
-    snapshot.
+    A node that has applied nothing since its last snapshot reports that snapshot, unless it cannot store or apply
+    entries, as with a full disk. Exit code 0: every node has a snapshot.
 
     The command returns once the snapshots are durable. Each node handles its state machines one at a time, and
     continues if one of them fails. Of placed state machines and shards, a node handles only those that it stores.

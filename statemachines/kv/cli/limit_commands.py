@@ -1,6 +1,7 @@
 """The commands `raftlog kv quota` and `raftlog kv retention`, which show and set the limits of each shard."""
 
 import math
+import time
 from collections.abc import Callable, Mapping, Sequence
 
 import click
@@ -93,10 +94,15 @@ def retention(
 
 
 def _confirm_units(usages: Sequence[Usage], changes: Mapping[str, int | None]) -> None:
-    """Confirm each bare number that lowers a limit of a shard with past versions, before any shard changes."""
-    in_use = [usage.history.limits for usage in usages if usage.history and usage.history.versions]
-    for name, limit in changes.items():
-        if limit is not None and any(limit < (getattr(limits, name) or math.inf) for limits in in_use):
+    """Confirm each bare number that would drop past versions at once, before any shard changes."""
+    histories = [usage.history for usage in usages if usage.history and usage.history.versions]
+    now = time.time_ns() // 1000
+    in_use: dict[str, list[float]] = {
+        "age": [min((now - kept.oldest_time) / 1000, kept.limits.age or math.inf) for kept in histories],
+        "bytes": [min(kept.bytes, kept.limits.bytes) for kept in histories],
+    }
+    for name, amounts in in_use.items():
+        if (limit := changes.get(name)) is not None and any(limit < amount for amount in amounts):
             RetentionLimit.confirm_unit(f"--{name}", "past versions")
 
 

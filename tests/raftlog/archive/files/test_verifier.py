@@ -162,9 +162,10 @@ async def test_a_snapshot_does_not_build_on_a_damaged_part(
     assert damage_in(place, key=key) == []
 
 
-def test_verify_fails_while_files_have_no_checksum(place: Path, key: Path) -> None:
+def test_verify_warns_while_files_have_no_checksum(place: Path, key: Path) -> None:
     shutil.rmtree(place / "checksums")
     result = raftlog("archive", "verify", place, "--json")
-    assert (result.code, json.loads(result.out)["sound"]) == (1, False)
+    assert (result.code, json.loads(result.out)["sound"]) == (0, False)
+    assert "--add-checksums" in result.err
     assert raftlog("archive", "verify", place, "--key", key, "--add-checksums").code == 0
     assert raftlog("archive", "verify", place).code == 0

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from raftlog import Machine, QuotaUsage, Table, command, query
+from raftlog.admin import Refused
 from raftlog.machine.applying.atomic_access import find_store, for_other_threads
 from raftlog.machine.atomic.row_file import RowFile
 from raftlog.machine.calls import encode_call
@@ -146,7 +147,7 @@ def test_a_command_takes_effect_once_when_all_disks_have_space_again(nodes, page
 
     async def scenario(world, client):
         await client.call(Counts.add, 400)
-        await snapshot(leader_of(world))
+        await snapshot(saved := leader_of(world))
         limit[0] = pages
         adding = world.loop.create_task(client.call(Counts.add, 1500))
         await asyncio.sleep(12)
@@ -154,6 +155,8 @@ def test_a_command_takes_effect_once_when_all_disks_have_space_again(nodes, page
         for host in world.hosts:
             assert "disk is full" in (problem := conditions(host)[Problem.NOT_APPLYING])
             assert "skip" not in problem
+        with pytest.raises(Refused, match=r"may lack later writes.*disk is full"):
+            await world.operator().snapshot(f"{saved.name}:2", 0)
         assert len(list(tmp_path.glob("*.db"))) <= nodes
         limit[0] = 1 << 20
         assert await adding == 1900

@@ -5,9 +5,11 @@ import json
 import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import IO
 
 import pytest
@@ -213,10 +215,14 @@ def watching(node: str, *arguments: str) -> Iterator[IO[str]]:
 
 
 @pytest.mark.medium
-def test_a_number_without_a_unit_does_not_drop_past_versions(node: str) -> None:
-    first = kv(node, "retention", "--age", "3600")
-    assert (first.code, "3600 seconds" in first.err) == (0, True)
-    assert kv(node, "put", "retained", "red").code == 0
+def test_a_number_without_a_unit_does_not_drop_past_versions(node: str, monkeypatch) -> None:
+    first = kv(node, "retention", "--age", "86400")
+    assert (first.code, "86400 seconds" in first.err) == (0, True)
+    for value in ("red" * 1000, "blue"):
+        assert kv(node, "put", "retained", value).code == 0
+    a_minute_later = SimpleNamespace(time_ns=lambda: time.time_ns() + 60 * 10**9)
+    monkeypatch.setattr("statemachines.kv.cli.limit_commands.time", a_minute_later)
+    assert kv(node, "retention", "--age", "3600", "--bytes", "1000000").code == 0
     for flag, number in (("--age", "7"), ("--bytes", "2048")):
         assert kv(node, "retention", flag, number).code == USAGE
     assert "for 1 hour" in kv(node, "retention").out
