@@ -22,6 +22,16 @@ class Points(Machine):
         self.total += RATE
         return self.total
 """
+LIBRARY = """
+import time
+from raftlog.machine.applying.applier import Applier
+
+RATE = {rate}
+
+# A restore lasts for several heartbeats, as that of a large state does.
+rebuild = Applier.rebuild
+Applier.rebuild = lambda *args, **options: time.sleep(0.3) or rebuild(*args, **options)
+"""
 
 
 class Hosts(ExitStack):
@@ -46,7 +56,7 @@ class Hosts(ExitStack):
             self.nodes[number].end()
         release = self._folder / f"{library}-{number}"
         (packages := release / "site-packages").mkdir(parents=True)
-        (packages / f"{library}.py").write_text(f"RATE = {rate}")
+        (packages / f"{library}.py").write_text(LIBRARY.format(rate=rate))
         (release / "points.py").write_text(SOURCE.format(library=library))
         flags += "--name", f"n{number}", "--listen", self.addresses.get(number, "127.0.0.1:0")
         flags += "--machine", "points:Points", "--accept-code", "results"
