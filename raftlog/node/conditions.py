@@ -10,7 +10,10 @@ from typing import Protocol
 
 import msgspec
 
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import GroupId, Micros
+
+NOTICE_SPAN: Micros = 3_600_000_000
+"""How long the notice of a past failure lasts."""
 
 
 class Problem(StrEnum):
@@ -61,6 +64,7 @@ class Notice(StrEnum):
     HANDLERS_WAIT = auto()
     LARGE_ATTRIBUTE = auto()
     TABLES_REBUILT = auto()
+    TIMER_FAILED = auto()
     # Of the node.
     FOLLOWER_DISK_FULL = auto()
     JOINING = auto()

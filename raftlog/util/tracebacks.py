@@ -14,7 +14,8 @@ _MAX_LINE_LENGTH = 500
 
 def describe_with_line(error: BaseException) -> str:
     """Return `Type: message (package/file.py line 7)`, naming the user's line also if a library has raised."""
-    if isinstance(error, SyntaxError) and error.filename:  # its message has the line
+    # The message of a syntax error has the line.
+    if error.__traceback__ is None or (isinstance(error, SyntaxError) and error.filename):
         return describe_error(error)
     foreign = _OWN_FOLDER, "<", sysconfig.get_path("stdlib"), sysconfig.get_path("purelib")
     for frame, line in reversed(list(traceback.walk_tb(error.__traceback__))):

@@ -17,6 +17,7 @@ from raftlog.machine.applying.faults import (
     FaultReport,
     NewerCommandVersion,
     SlowCommand,
+    error_in,
     may_be_local,
     stops_applying,
 )
@@ -344,6 +345,8 @@ class CommandRunner:
             return FAULT
         if result.kind is Kind.BAD_COMMAND:
             self._report_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
+        elif result.kind is not Kind.OK:
+            self._report_timer(timer, error_in(result))
         return result
 
     def _report_timer(self, timer: Timer, error: BaseException) -> None:

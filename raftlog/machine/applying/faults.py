@@ -5,6 +5,7 @@ stop the replica instead (`stops_applying`).
 """
 
 import dis
+from contextlib import suppress
 from dataclasses import dataclass
 from types import FrameType
 from typing import NamedTuple
@@ -12,8 +13,10 @@ from typing import NamedTuple
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
 from raftlog.core.versions import ANSWERS_INTERRUPTS
+from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
 from raftlog.util.tracebacks import describe_with_line
@@ -40,6 +43,10 @@ class CallInterrupted(BaseException):
 
 class QueryCancelled(BaseException):
     """A background query has stopped because its caller no longer waits. The node does not report a fault."""
+
+
+class DeclaredError(Exception):
+    """Stands for a declared error in a report. The message is the error's name, without the values in its fields."""
 
 
 class NewerCommandVersion(Exception):
@@ -105,9 +112,22 @@ def may_be_local(error: BaseException) -> bool:
     return isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno is not None)
 
 
+def error_in(result: Result) -> Exception:
+    """Return an exception that describes a failed result for which no caller waits."""
+    if result.kind is not Kind.ERROR:
+        return RuntimeError(f"its result is {result.kind.name}")
+    with suppress(ValueError, TypeError, RecursionError):  # a byte-level state machine may return any body
+        name, *values = split_call(result.body)
+        if name == TableLimitExceeded.__name__:  # the class's author has not planned for this error
+            return TableLimitExceeded(*values)
+        if isinstance(name, str) and name.isidentifier():
+            return DeclaredError(name)
+    return DeclaredError("an error")
+
+
 @dataclass(frozen=True, slots=True)
 class FaultReport:
-    """An undeclared exception of a command or query. The report is logged on this node and never replicated."""
+    """An undeclared exception of a call, or any failure of a timer. The report is logged, and never replicated."""
 
     index: Index
     """Index of the entry; for a query, the applied index."""

@@ -23,6 +23,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.atomic_access import remove_tables
 from raftlog.machine.applying.faults import (
     MIGRATION_MANUAL,
+    DeclaredError,
     FaultReport,
     OtherCode,
     ReplayDiffers,
@@ -39,8 +40,8 @@ from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import Runner
 from raftlog.node.applying.queries import Queries
 from raftlog.node.applying.table_watch import TableWatch
-from raftlog.node.conditions import Condition, Problem
-from raftlog.transport.peer.connection_log import ERROR, OnEvent
+from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice, Problem
+from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
 from raftlog.util.first_run import current_first_run, first_run, observer, show
@@ -172,7 +173,7 @@ class ApplyQueue:
         """The results of the last applied entries, oldest first."""
         self.led_term: Term = 0
         """The last term in which this process has led. The entries of that term have their first run here."""
-        self.reports = CommandReports(on_event, explains_faults=explains_faults)
+        self.reports = CommandReports(on_event, explains_faults=explains_faults, clock=clock.monotonic)
         self.applier = Applier(
             make,
             group=group,
@@ -327,6 +328,11 @@ class ApplyQueue:
             yield Condition(Problem.MIGRATION_FAILED, f"{failed}; {serves}: {remedy} ({MIGRATION_MANUAL})")
         if warning := self.reports.session_cleanup_warning:
             yield Condition(Problem.SESSIONS_UNRELEASED, warning)
+        if (timer := self.reports.failed_timer) and self._clock.monotonic() < timer[0] + NOTICE_SPAN:
+            yield Condition(
+                Notice.TIMER_FAILED,
+                f"a timer has failed, and is not run again: {timer[1]}. See the node's log, and set the timer again",
+            )
         if stuck := self.queries.problem:
             yield Condition(Problem.QUERIES_ABANDONED, stuck)
 
@@ -657,7 +663,12 @@ class ApplyQueue:
 class CommandReports:
     """The `Applier`'s callbacks for commands that were slow, raised an exception, or emitted too many events."""
 
-    def __init__(self, on_event: OnEvent, *, explains_faults: bool = False) -> None:
+    def __init__(
+        self, on_event: OnEvent, *, explains_faults: bool = False, clock: Callable[[], Micros] = lambda: 0
+    ) -> None:
+        self._clock = clock
+        self.failed_timer: tuple[Micros, str] | None = None
+        """When and how a timer's command last failed, except with a declared error."""
         self._on_event = on_event
         self._explains_faults = explains_faults
         self.session_cleanup_warning = ""
@@ -679,6 +690,10 @@ class CommandReports:
         )
 
     def report_fault(self, fault: FaultReport) -> None:
+        if isinstance(fault.cause, DeclaredError):  # it may be intended, so it fails no test
+            text = f"{fault.timer} has failed, and is not run again: {fault.method} raised {fault.cause}"
+            self._on_event(text, {"index": fault.index, "ordinal": fault.ordinal, **WARNING})
+            return
         if current_first_run() is not None:
             heading = f"{fault.method} failed{f' in {fault.timer}' if fault.timer else ''}:"
             show("\n".join([heading, *traceback_lines(fault.cause), ""]))
@@ -690,6 +705,10 @@ class CommandReports:
         if not fault.has_caller:
             fields |= {"kind": LogEvent.UNSEEN_FAULT}
         if fault.timer:
+            self.failed_timer = (
+                self._clock(),
+                f"{fault.method} raised {type(fault.cause).__name__} at entry {fault.index}",
+            )
             self._on_event(
                 f"{fault.timer} has failed, and is not run again: {description}", {**fields, **ERROR}
             )

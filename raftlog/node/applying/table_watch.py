@@ -6,13 +6,12 @@ from typing import Final
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.atomic_access import find_store, remove_tables
-from raftlog.node.conditions import Condition, Notice
+from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.util.clock import Clock
 from raftlog.util.units import format_size
 
 LARGE_ATTRIBUTE_BYTES: Final = 256 << 10
 """The size from which a plain attribute costs each call milliseconds."""
-_NOTICE_SPAN: Final[Micros] = 3_600_000_000
 _REPEAT_SPAN: Final[Micros] = 60_000_000
 
 
@@ -60,7 +59,7 @@ class TableWatch:
         return None if self._store is None else sum(map(len, self._store.attributes.copy().values()))
 
     def conditions(self) -> Iterator[Condition]:
-        if self._last_failure is not None and self._clock.monotonic() < self._last_failure[0] + _NOTICE_SPAN:
+        if self._last_failure is not None and self._clock.monotonic() < self._last_failure[0] + NOTICE_SPAN:
             yield Condition(
                 Notice.TABLES_REBUILT,
                 f"in the last hour it had to rebuild its state from a snapshot and the log, because "

@@ -1,14 +1,16 @@
 """The leader runs timers on time, in parts, and also after restarts and idle days."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
-from raftlog import Kind, encode_call
+from raftlog import Context, Kind, Machine, Table, command, encode_call
 from raftlog.core.ids import META_GROUP
 from raftlog.node.calls.scheduled_commands import MAX_TIMERS_PER_ENTRY
+from raftlog.node.conditions import Notice
 from raftlog.node.snapshots.retention import Retention
-from tests.raftlog.machine.timer_machines import Alarms
+from tests.raftlog.machine.timer_machines import Alarms, Refused
 from tests.support.cluster import (
     SimulatedCluster,
     call,
@@ -108,3 +110,31 @@ async def test_a_timer_that_fails_is_logged(world: SimulatedCluster) -> None:
     await wait_for_log_line(
         world, "the timer 'broken' has failed, and is not run again: Alarms.ring raised KeyError"
     )
+
+
+class Jobs(Machine):
+    rows: Table[str, int]
+
+    @command
+    def begin(self, context: Context, key_bytes: int) -> None:
+        context.call_after(0, self.work, key_bytes, name="job")
+
+    @command(errors=[Refused])
+    def work(self, key_bytes: int) -> None:
+        self.rows["k" * key_bytes] = 1
+        raise Refused
+
+
+@cluster_test(machine=Jobs)
+async def test_a_timer_that_returns_an_error_is_reported(world: SimulatedCluster) -> None:
+    queue = node_of(leader_of(world)).replica(META_GROUP).apply_queue
+    await call(world, encode_call(Jobs.begin, 1))
+    await wait_for_log_line(world, "is not run again: Jobs.work raised Refused")
+    assert not list(queue.conditions())
+    await call(world, encode_call(Jobs.begin, 5000))
+    await wait_for_log_line(world, "is not run again: Jobs.work raised TableLimitExceeded")
+    [condition] = queue.conditions()
+    assert condition.name is Notice.TIMER_FAILED
+    assert "Jobs.work raised TableLimitExceeded" in condition.sentence
+    with patch("raftlog.node.applying.apply_queue.NOTICE_SPAN", SECOND):
+        await until(lambda: not list(queue.conditions()), 2)
