@@ -13,6 +13,7 @@ from raftlog.checks.replay import PROBE_RESULT, MachineWrapper, encoded_state, s
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.faults import stops_applying
+from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.protocols import FollowsVersion
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import Context, StateMachine
@@ -44,7 +45,10 @@ class MonitoredMachine(MachineWrapper):
         """Run user code with side effect detection and a CPU time limit."""
         # The log time tells apart the entries of different shards.
         with observed(lambda: (context.index, context.ordinal, context.log_time, ended_session)):
-            return run_limited(lambda: self._effect_detector.run(work), MAX_CALL_SECONDS)
+            return run_limited(
+                lambda: run_with_final_check(self.inner, lambda: self._effect_detector.run(work)),
+                MAX_CALL_SECONDS,
+            )
 
     def apply(self, command: bytes, context: Context) -> Result:
         if command in PROBE_BODIES:
@@ -171,7 +175,7 @@ def monitored_successor(
             assert isinstance(old, MonitoredMachine), "every predecessor is monitored"
             try:
                 with observed(lambda: machine):
-                    self.inner._succeed(old.inner)
+                    run_with_final_check(self.inner, self.inner._succeed, old.inner)
             except Exception as error:
                 self._report_exception(f"{self.inner.name}.migrate", error)
                 raise

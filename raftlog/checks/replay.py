@@ -18,6 +18,7 @@ from raftlog.checks.lineage import LineageApplier
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import share_handlers
 from raftlog.machine.protocols import (
@@ -151,7 +152,12 @@ class SteppedMachine(MachineWrapper):
     def apply(self, command: bytes, context: Context) -> Result:
         if command in self._probes:
             return PROBE_RESULT
-        return self._around(self.inner, command, context, lambda: self.inner.apply(command, context))
+        return self._around(
+            self.inner,
+            command,
+            context,
+            lambda: run_with_final_check(self.inner, self.inner.apply, command, context),
+        )
 
 
 def stepped_factory(

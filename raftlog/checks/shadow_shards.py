@@ -15,6 +15,7 @@ from raftlog.checks.shard_results import ask, changed_values
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
+from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.division import attributes_marked, shard_of_entry, stored_state
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
@@ -129,7 +130,7 @@ class ShadowShards:
         context, earlier = arguments[1], len(arguments[1].timer_changes)
         with watching_keys(self._machine, self._keyed) as access:
             try:
-                return (before := method(*arguments))
+                return (before := run_with_final_check(self._machine, method, *arguments))
             finally:
                 risks = [*self._access_risks(call, body, shard, access), *self._copy_risks(call, copies)]
                 risks += [*self._timer_risks(call, shard, context.timer_changes[earlier:], context.index)][:1]
@@ -150,7 +151,15 @@ class ShadowShards:
         results = []
         for child in children:
             try:
-                results.append(child.run_isolated(getattr(child.machine, name), *others, _detached(context)))
+                results.append(
+                    child.run_isolated(
+                        run_with_final_check,
+                        child.machine,
+                        getattr(child.machine, name),
+                        *others,
+                        _detached(context),
+                    )
+                )
             except USER_ERRORS:
                 results.append(_FAULT)
         return results

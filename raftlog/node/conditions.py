@@ -60,6 +60,7 @@ class Notice(StrEnum):
 
     # Of a replica.
     CLASS_UNCHECKED = auto()
+    COSTLY_CACHE = auto()
     DEPLOYMENT_WAITS = auto()
     HANDLERS_WAIT = auto()
     LARGE_ATTRIBUTE = auto()

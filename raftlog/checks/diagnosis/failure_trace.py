@@ -33,6 +33,7 @@ from raftlog.checks.replay import (
 )
 from raftlog.checks.state_access import attribute_values, is_in_codec
 from raftlog.core.entry import Entry
+from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.result import Result
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import Context, StateMachine
@@ -356,7 +357,9 @@ class _RecordingMachine(MachineWrapper):
         if context.index in self._replay.sessions:
             context.session = self._replay.sessions[context.index]
         call = _Call(call_text(self.inner, command), command, (context.index, context.ordinal))
-        return self._replay.record(self.inner, call, lambda: self.inner.apply(command, context))
+        return self._replay.record(
+            self.inner, call, lambda: run_with_final_check(self.inner, self.inner.apply, command, context)
+        )
 
     def query(self, query: bytes) -> Result:
         call = _Call(call_text(self.inner, query), query, None)

@@ -95,6 +95,7 @@ from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.timer_table import Timers
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.undo import Undo
+from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.util.text import describe_error
 
 _UPGRADE_RETRY_AFTER: Micros = 100_000
@@ -196,7 +197,10 @@ class Applier:
         """
         self.class_versions = ClassVersions(make, folder)
         self.checks = CommandChecks(self._machine_of, self.class_versions)
-        isolation = self._isolation = Isolation(self.class_versions.newest, lambda: self.versions.level)
+        self.cache_costs = CacheCosts(clock)
+        isolation = self._isolation = Isolation(
+            self.class_versions.newest, lambda: self.versions.level, self.cache_costs
+        )
         self.first_versions = self.versions = versions or Versions(LEVEL, self.class_versions.version)
         """The versions in force before the first entry."""
         self.skipped = tuple(skipped)
@@ -218,6 +222,7 @@ class Applier:
             on_slow=on_slow,
             on_fault=on_fault,
             isolated=isolation.run_alone if isolation.isolates_calls else None,
+            mistyped=isolation.mistyped,
         )
         self.max_durations = self._runner.max_durations
         """The longest recent duration of each command, by method name."""
@@ -702,8 +707,13 @@ class Applier:
 
     def _migrate(self, versions: Versions) -> None:
         self._migrating = True
+        migrate: Callable[..., StateMachine] = self.class_versions.migrate
+        if self._runner.mistyped is not None:
+            migrate = partial(
+                self._runner.mistyped.run, self.class_versions.class_at(versions.command_version), migrate
+            )
         try:
-            machine = self.class_versions.migrate(self.machine, versions.command_version, versions.level)
+            machine = migrate(self.machine, versions.command_version, versions.level)
         except (MemoryError, LocalFailure, CallInterrupted) as error:
             self._runner.stopped = ApplyStopped(
                 self.applied.index, 0, f"{self.class_versions.name}.migrate", error

@@ -6,11 +6,12 @@ node's metrics.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.core.versions import KNOWS_CALLERS, SPLITS_SHARDS
+from raftlog.core.versions import JUDGES_FINAL_STATE, KNOWS_CALLERS, SPLITS_SHARDS
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.default_dicts import DefaultDicts
 from raftlog.machine.applying.faults import (
@@ -21,6 +22,7 @@ from raftlog.machine.applying.faults import (
     may_be_local,
     stops_applying,
 )
+from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.division import is_atomic
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.idempotency import FIRST_KEY_ID
@@ -97,6 +99,8 @@ class CommandRunner:
     machine: StateMachine
     context: Context
     event_buffer: EventBuffer
+    mistyped: MistypedFields | None
+    """Judges what each call leaves in the state, if the class and the feature level need that."""
 
     def __init__(
         self,
@@ -108,6 +112,7 @@ class CommandRunner:
         on_slow: Callable[[SlowCommand], None],
         on_fault: Callable[[FaultReport], None],
         isolated: Callable[..., Any] | None = None,
+        mistyped: MistypedFields | None = None,
     ) -> None:
         """Create a runner without state; call `replace_state` next.
 
@@ -115,6 +120,7 @@ class CommandRunner:
         one. `Applier` documents the other arguments.
         """
         self.isolated = isolated
+        self._mistyped = mistyped
         self._class_versions = class_versions
         self._group = group
         self._pace = ClockPacing(clock, slow_after, self._record_times)
@@ -178,6 +184,7 @@ class CommandRunner:
     def set_level(self, level: int) -> None:
         """Run the following commands at this feature level."""
         self.context.level = level
+        self.mistyped = self._mistyped if level >= JUDGES_FINAL_STATE else None
         if isinstance(self.machine, FollowsFeatureLevel):
             self.machine.reach_feature_level(level)
 
@@ -244,7 +251,11 @@ class CommandRunner:
         self.context.version = commands[len(results)].machine_version
         self.context.session = commands[len(results)].client_id
         self.context.by_own_node = commands[len(results)].caller == OWN_NODE
-        run = self.machine.apply_run
+        run = (
+            self.machine.apply_run
+            if self.mistyped is None
+            else partial(self.mistyped.run_batch, self.machine)
+        )
         while (ordinal := len(results)) < end:
             try:
                 run(commands, self.context, results, end)
@@ -309,6 +320,9 @@ class CommandRunner:
         undo.end_command()
 
     def _call(self, method: Callable[..., R], *args: object) -> R:
+        if self.mistyped is not None:
+            call: Callable[..., R] = method if self.isolated is None else partial(self.isolated, method)
+            return self.mistyped.run(self.machine, call, *args)
         return method(*args) if self.isolated is None else self.isolated(method, *args)
 
     def _apply_timer_changes(self) -> None:

@@ -20,9 +20,11 @@ import msgspec
 
 from raftlog.core.versions import CHECKS_UPDATES, LIMITS_CACHES
 from raftlog.machine.applying.fingerprint import global_values, mentions, thread_locals
+from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
 from raftlog.machine.division import unwrapped_class
+from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.machine.values.caches import StateCaches
 
 R = TypeVar("R")
@@ -103,11 +105,13 @@ class Isolation:
     recurses too far must fail at the same depth everywhere.
     """
 
-    def __init__(self, machine: type, level: Callable[[], int]) -> None:
+    def __init__(self, machine: type, level: Callable[[], int], cache_costs: CacheCosts) -> None:
         """Create the environment of a class. `level` returns the feature level that is in force."""
         self._level = level
-        self._caches = StateCaches(with_bases(state_classes(unwrapped_class(machine)))) or None
+        self._caches = StateCaches(with_bases(state_classes(unwrapped_class(machine))), cache_costs) or None
         self._updates = partial_updates_of(unwrapped_class(machine))
+        self.mistyped = None if self._updates is None else MistypedFields()
+        """Judges the state after each command. None for a class without partial updates."""
         self.decimal_settings = DecimalSettings.of(machine.__module__)
         self._decimal_context = self.decimal_settings.context()
         self._locals = [_ThreadLocalReset(local, machine) for local in thread_locals(machine)]
@@ -128,8 +132,10 @@ class Isolation:
         """Run work that applies commands, with exactly the same room for recursion on every node."""
         if self._caches is not None:
             self._caches.clear()
-        if self._updates is not None and self._level() >= CHECKS_UPDATES:
-            return self._updates.run(partial(self._run, self._shared, self._command_depth, work, args))
+        if self._updates is not None and self.mistyped is not None and self._level() >= CHECKS_UPDATES:
+            return self._updates.run(
+                partial(self._run, self._shared, self._command_depth, work, args), self.mistyped
+            )
         return self._run(self._shared, self._command_depth, work, args)
 
     def run_queries(self, work: Callable[..., R], *args: object) -> R:

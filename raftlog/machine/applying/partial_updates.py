@@ -3,15 +3,19 @@
 `model_copy`, `model_construct`, `dataclasses.replace`, `setattr` and their like take any value for any field. A dict
 in place of a nested model would leave a state that no snapshot can hold, or that has other types after a restart.
 Searching the state after each command would take too long, so `PartialUpdates` wraps these operations instead. A
-wrapper converts each new value to the type of its field, or raises TypeError in the command's own line. Outside
+wrapper converts each new value to the type of its field. If that fails, the wrapper reports the field to
+`MistypedFields`, or raises TypeError in the command's own line at levels before `JUDGES_FINAL_STATE`. Outside
 `PartialUpdates.run`, the wrappers change nothing.
 """
 
+import ast
 import dis
+import os
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import cache, wraps
 from operator import attrgetter
 from types import FrameType, ModuleType
@@ -20,13 +24,14 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from raftlog.machine.applying.fingerprint import always_imported
-from raftlog.machine.applying.state_classes import StateClass, state_classes
+from raftlog.machine.applying.mistyped_fields import MistypedFields, Update
+from raftlog.machine.applying.state_classes import MISSING, ClassFields, state_classes
+from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
-from raftlog.machine.values.codec import Mismatch
-from raftlog.machine.values.field_values import FieldType
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, has_node
 from raftlog.machine.values.object_fields import set_field
+from raftlog.util.syntax_trees import parse_source
 
 R = TypeVar("R")
 
@@ -36,11 +41,13 @@ _REPLACE_FUNCTIONS: Final = (
 )  # fmt: skip
 _OPERATIONS: Final = re.compile(r"\b(model_copy|model_construct|_?replace|evolve|setattr)\b")
 _STORE_ATTR: Final = dis.opmap["STORE_ATTR"]
-_MISSING: Final = object()
+_LIBRARIES: Final = ("raftlog.", "pydantic.", "copy.")
+"""The modules whose frames may lie between a wrapper and the user's line."""
 
 
 class _Running(threading.local):
     updates: "PartialUpdates | None" = None
+    mistyped: MistypedFields
 
 
 _running = _Running()
@@ -61,14 +68,17 @@ class PartialUpdates:
         modules = always_imported(machine) if classes else {}
         named = {name for text in modules.values() for name in _OPERATIONS.findall(text)}
         uses_replace = not named.isdisjoint(("replace", "_replace", "evolve"))
-        self._modules = frozenset(module.__name__ for module in modules)
-        self.copied: dict[type, _Fields] = {}
+        self._modules = {module.__name__: text for module, text in modules.items()}
+        self._guarded_lines = {
+            (module, *line) for module, text in self._modules.items() for line in _guarded_lines(text)
+        }
+        self.copied: dict[type, ClassFields] = {}
         """The classes whose changed copies are checked."""
-        self.assigned: dict[type, _Fields] = {}
+        self.assigned: dict[type, ClassFields] = {}
         """The classes whose instances are checked when they change."""
         for each in classes:
             cls: Any = each.cls
-            fields = _Fields(each)
+            fields = ClassFields(each)
             is_generic = bool(getattr(cls, "__parameters__", ()))
             if is_generic and any(other.cls is cls and other.fields != each.fields for other in classes):
                 continue  # a generic class with several type arguments, which its instances do not tell apart
@@ -98,13 +108,53 @@ class PartialUpdates:
         is_statement = caller.f_code.co_code[caller.f_lasti] == _STORE_ATTR
         return not is_statement and caller.f_globals.get("__name__") in self._modules
 
-    def run(self, work: Callable[[], R]) -> R:
+    def run(self, work: Callable[[], R], mistyped: MistypedFields) -> R:
         """Run commands on this thread, and check their updates."""
-        previous, _running.updates = _running.updates, self
+        previous = _running.updates, getattr(_running, "mistyped", mistyped)
+        _running.updates, _running.mistyped = self, mistyped
         try:
             return work()
         finally:
-            _running.updates = previous
+            _running.updates, _running.mistyped = previous
+
+    def postpone(
+        self,
+        fields: ClassFields,
+        value: object,
+        name: str,
+        original: object,
+        before: dict[str, Any],
+        newly_set: Iterable[str],
+    ) -> bool:
+        """Leave a mistyped field of `value` to the end of the command. Return False if its line must raise instead.
+
+        `before` has the attributes of `original` that the update has replaced.
+        """
+        mistyped = _running.mistyped
+        cls: type = type(value)
+        if mistyped.running is None or (line := self._line_of_update()) is None:
+            return False
+        if before.setdefault(name, MISSING) is MISSING and name in fields.types:
+            if name not in fields.defaults and not is_model(cls):
+                return False  # nothing could take the value's place
+            before[name] = fields.defaults.get(name)
+        _wrap_copying(cls)
+        update = Update(line, before, frozenset(newly_set))
+        mistyped.add(value, fields, name, mistyped.without_mistyped(original, update))
+        return True
+
+    def _line_of_update(self) -> str | None:
+        """Return the user's running line, or None if the command is prepared to catch a TypeError from that line."""
+        line = ""
+        frame: FrameType | None = sys._getframe(1)
+        while frame is not None and (code := frame.f_code) is not MistypedFields.run.__code__:
+            module = frame.f_globals.get("__name__")
+            if not f"{module}.".startswith(_LIBRARIES):
+                if (module, code.co_name, frame.f_lineno) in self._guarded_lines:
+                    return None
+                line = line or f"{os.path.basename(code.co_filename)} line {frame.f_lineno}"
+            frame = frame.f_back
+        return line
 
 
 @cache
@@ -113,69 +163,55 @@ def partial_updates_of(machine: type) -> PartialUpdates | None:
     return PartialUpdates(machine) or None
 
 
-class _Fields:
-    """The fields of one class."""
+def run_with_final_check(machine: StateMachine, call: Callable[..., R], *args: object) -> R:
+    """Run a command and check what it leaves at once, for a wrapper that observes the command within an `Applier`."""
+    if _running.updates is None or _running.mistyped.running is None:
+        return call(*args)
+    return _running.mistyped.run(machine, call, *args)
 
-    def __init__(self, declared: StateClass) -> None:
-        cls: Any = declared.cls
-        self._cls = cls
-        takes_none = declared.is_in_model or issubclass(cls, Machine)  # snapshots do
-        self.types = {
-            field.name: FieldType(field, is_in_model=declared.is_in_model, takes_none=takes_none)
-            for field in declared.fields
-        }
-        self._takes_any_name: bool
-        if is_model(cls):
-            self._takes_any_name = cls.model_config.get("extra") == "allow"
-        elif issubclass(cls, Machine):
-            self._takes_any_name = bool(cls._saving_bases)
-        else:  # a restore runs the hook, which may set further attributes
-            self._takes_any_name = hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
 
-    def convert(self, value: Any, names: Iterable[str]) -> Any:
-        """Convert these fields of an object in place, and return the object. A named tuple is copied instead.
-
-        Raises:
-            TypeError: a field is missing or undeclared, or its value cannot be converted.
-        """
-        for name in names:
-            if name not in self.types:
-                self._check_undeclared(value, name)
+def _guarded_lines(source: str) -> Iterator[tuple[str, int]]:
+    """Yield the function and number of each line under an `except` or `suppress` that names TypeError."""
+    if "TypeError" not in source:
+        return
+    with suppress(SyntaxError, ValueError):
+        functions = (node for node in ast.walk(parse_source(source)) if isinstance(node, ast.FunctionDef))
+        for name, node in ((function.name, node) for function in functions for node in ast.walk(function)):
+            if isinstance(node, ast.Try):
+                caught = [handler.type for handler in node.handlers if handler.type is not None]
+            elif isinstance(node, ast.With):
+                caught = [item.context_expr for item in node.items]
+            else:
                 continue
-            item = vars(value).get(name, _MISSING) if is_model(self._cls) else getattr(value, name, _MISSING)
-            if item is _MISSING:
-                raise TypeError(f"{self._cls.__name__}.{name} has no value, and no default: pass one")
-            try:
-                converted = item if item is msgspec.UNSET else self.types[name].convert(item)
-            except Mismatch as error:
-                raise TypeError(
-                    f"{self._cls.__name__}{error.path} cannot hold this value, so no snapshot could save it: "
-                    f"{error.reason}. Pass a complete value of the annotated type"
-                ) from None
-            if converted is not item and isinstance(value, tuple):
-                value = self._cls._make(
-                    converted if key == name else old for key, old in zip(self.types, value, strict=True)
-                )
-            elif converted is not item:
-                set_field(value, name, converted)
-        return value
-
-    def _check_undeclared(self, value: object, name: str) -> None:
-        is_known = hasattr(self._cls, name) or name in getattr(self._cls, "__private_attributes__", ())
-        if name in getattr(value, "__dict__", ()) and not is_known and not self._takes_any_name:
-            raise TypeError(
-                f"{self._cls.__name__} has no field {name!r}, so no snapshot could save it: annotate it, or use one "
-                f"of {', '.join(self.types)}"
-            )
+            if any(getattr(part, "id", "") == "TypeError" for each in caught for part in ast.walk(each)):
+                for line in range(node.body[0].lineno, (node.body[-1].end_lineno or 0) + 1):
+                    yield name, line
 
 
-def _checked_copy(value: R, names: Iterable[str]) -> R:
-    """Convert the changed fields of a new object."""
+def _checked_copy(value: R, names: Iterable[str], original: object = None) -> R:
+    """Convert the changed fields of a new object, which is a copy unless `original` is None."""
     updates = _running.updates
     if updates is None or (fields := updates.copied.get(type(value))) is None:
         return value
-    converted: R = fields.convert(value, names)
-    return converted
+    mistyped = _running.mistyped
+    if mistyped.objects:
+        mistyped.add_copy(original, value)
+    for name in names:
+        try:
+            if (converted := fields.convert(value, name)) is not value:
+                value = mistyped.add_copy(value, converted)
+        except TypeError:
+            # Undoing restores all attributes, because a hook may have derived others from the mistyped value.
+            restored = [name] if original is None else [*fields.types, *getattr(value, "__dict__", ())]
+            before = {each: fields.read(original, each) for each in restored}
+            newly_set = before.keys() & _fields_set(value) - _fields_set(original)
+            if not updates.postpone(fields, value, name, original, before, newly_set):
+                raise
+    return value
+
+
+def _fields_set(value: object) -> set[str]:
+    return getattr(value, "__pydantic_fields_set__", set())
 
 
 def _inherited(cls: Any, name: str) -> Callable[..., Any]:
@@ -201,7 +237,7 @@ def _wrap_model(cls: Any) -> None:
 
     @wraps(copy)
     def model_copy(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        return _checked_copy(copy(self, *args, **kwargs), kwargs.get("update") or ())
+        return _checked_copy(copy(self, *args, **kwargs), kwargs.get("update") or (), self)
 
     @wraps(construct)
     def model_construct(model: Any, /, *args: Any, **kwargs: Any) -> Any:
@@ -232,13 +268,19 @@ def _wrap_setattr(cls: Any) -> None:
             assign(self, name, value)
             return
         # Check afterwards, because the class may convert the value itself.
-        previous = getattr(self, name, _MISSING) if field is not None else _MISSING
+        previous = getattr(self, name, MISSING) if field is not None else MISSING
         was_set = name in getattr(self, "model_fields_set", (name,))
         assign(self, name, value)
         try:
-            fields.convert(self, () if value is previous else (name,))
-        except TypeError:
-            if previous is _MISSING:
+            if value is not previous:
+                fields.convert(self, name)
+        except Exception as error:
+            if isinstance(error, TypeError):
+                if updates.postpone(fields, self, name, self, {name: previous}, () if was_set else (name,)):
+                    return
+            elif _running.mistyped.running is None:  # earlier levels keep a value that a hook has rejected
+                raise
+            if previous is MISSING:
                 object.__delattr__(self, name)
             else:
                 set_field(self, name, previous)
@@ -247,6 +289,33 @@ def _wrap_setattr(cls: Any) -> None:
             raise
 
     cls.__setattr__ = checked
+
+
+@cache
+def _wrap_copying(cls: Any) -> None:
+    """Report the plain and deep copies of an object, which carry its mistyped values along."""
+
+    def reporting(copy: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(copy)
+        def report(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            copied = copy(self, *args, **kwargs)
+            return copied if _running.updates is None else _running.mistyped.add_copy(self, copied)
+
+        return report
+
+    for name in ("__copy__", "__deepcopy__"):
+        if hasattr(cls, name):
+            setattr(cls, name, reporting(_inherited(cls, name)))
+    reduce = _inherited(cls, "__reduce_ex__")
+
+    def reduce_for_copy(self: Any, protocol: int) -> Any:
+        recipe = reduce(self, protocol)
+        is_watched = _running.updates is not None and id(self) in _running.mistyped.objects
+        if not is_watched or sys._getframe(1).f_globals.get("__name__") != "copy":  # pickle takes no lambda
+            return recipe
+        return lambda *args: _running.mistyped.add_copy(self, recipe[0](*args)), *recipe[1:]
+
+    cls.__reduce_ex__ = reduce_for_copy
 
 
 def _is_frozen(cls: Any) -> bool:
@@ -276,6 +345,7 @@ def _checking(replace: Callable[..., R]) -> Callable[..., R]:
     @wraps(replace)
     def checked(*args: Any, **changes: Any) -> R:
         value, updates = replace(*args, **changes), _running.updates
-        return _checked_copy(value, changes) if updates and updates.covers_call(sys._getframe(1)) else value
+        is_covered = updates is not None and updates.covers_call(sys._getframe(1))
+        return _checked_copy(value, changes, *args[:1]) if is_covered else value
 
     return checked

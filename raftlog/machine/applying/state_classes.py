@@ -1,13 +1,30 @@
-"""Lists the classes whose instances make up the state of a `Machine`, as far as its annotations declare them."""
+"""Lists the classes whose instances make up the state of a `Machine`, as far as its annotations declare them.
+
+`ClassFields` converts values for the fields of such a class.
+"""
 
 from collections.abc import Collection, Iterator
-from typing import NamedTuple
+from enum import Enum
+from typing import Any, Final, NamedTuple
 
+import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.codec import Mismatch
+from raftlog.machine.values.field_values import FieldType
+from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, children, classes_of
+from raftlog.machine.values.object_fields import set_field
 from raftlog.machine.values.type_tree import type_tree
+
+
+class _Missing(Enum):
+    MISSING = 0
+
+
+MISSING: Final[Any] = _Missing.MISSING
+"""The value of an attribute that is not set. An enum member keeps its identity in a deep copy."""
 
 
 class StateClass(NamedTuple):
@@ -17,6 +34,72 @@ class StateClass(NamedTuple):
     fields: tuple[shapes.Field, ...]
     is_in_model: bool = False
     """Whether the class is a model of pydantic, or is nested in a model."""
+
+
+class ClassFields:
+    """The fields of one class."""
+
+    def __init__(self, declared: StateClass) -> None:
+        cls: Any = declared.cls
+        self._cls = cls
+        self._is_model = is_model(cls)
+        takes_none = declared.is_in_model or issubclass(cls, Machine)  # snapshots do
+        self.types = {
+            field.name: FieldType(field, is_in_model=declared.is_in_model, takes_none=takes_none)
+            for field in declared.fields
+        }
+        self.defaults = {
+            field.name: field.default for field in declared.fields if field.default is not msgspec.NODEFAULT
+        }
+        self._takes_any_name: bool
+        if is_model(cls):
+            self._takes_any_name = cls.model_config.get("extra") == "allow"
+        elif issubclass(cls, Machine):
+            self._takes_any_name = bool(cls._saving_bases)
+        else:  # a restore runs the hook, which may set further attributes
+            self._takes_any_name = hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
+
+    def read(self, value: object, name: str) -> Any:
+        """Return a field or an undeclared attribute of an object, or `MISSING`."""
+        if self._is_model or name not in self.types:
+            return getattr(value, "__dict__", {}).get(name, MISSING)
+        return getattr(value, name, MISSING)
+
+    def convert(self, value: Any, name: str) -> Any:
+        """Convert a field in place, and return the object, or a copy of a named tuple. Raises like `converted`."""
+        item = self.read(value, name)
+        if (converted := self.converted(name, item)) is item:
+            return value
+        if isinstance(value, tuple):
+            return self._cls._make(
+                converted if key == name else old for key, old in zip(self.types, value, strict=True)
+            )
+        set_field(value, name, converted)
+        return value
+
+    def converted(self, name: str, item: Any) -> Any:
+        """Return a value as the type of a field.
+
+        Raises:
+            TypeError: the field is undeclared, or the value is missing or cannot be converted.
+        """
+        if name not in self.types:
+            is_known = hasattr(self._cls, name) or name in getattr(self._cls, "__private_attributes__", ())
+            if item is MISSING or is_known or self._takes_any_name:
+                return item
+            raise TypeError(
+                f"{self._cls.__name__} has no field {name!r}, so no snapshot could save it: annotate it, or use one "
+                f"of {', '.join(self.types)}"
+            )
+        if item is MISSING:
+            raise TypeError(f"{self._cls.__name__}.{name} has no value, and no default: pass one")
+        try:
+            return item if item is msgspec.UNSET else self.types[name].convert(item)
+        except Mismatch as error:
+            raise TypeError(
+                f"{self._cls.__name__}{error.path} cannot hold this value, so no snapshot could save it: "
+                f"{error.reason}. Pass a complete value of the annotated type"
+            ) from None
 
 
 def state_classes(machine: type) -> Iterator[StateClass]:

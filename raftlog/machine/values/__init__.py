@@ -10,5 +10,6 @@
 - `object_fields`: the fields of objects, and the data that an object would lose.
 - `field_values`: converts a value that a command stores to the declared type of its field.
 - `caches`: cached properties and methods whose values last for one command.
+- `cache_costs`: warns of the caches that take long to rebuild.
 - `ordered_sets`: sets that every replica iterates in the same order.
 """

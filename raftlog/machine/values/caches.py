@@ -11,6 +11,9 @@ from functools import cached_property, lru_cache, update_wrapper
 from types import MethodType
 from typing import Any, Final, TypeAlias, TypeVar
 
+from raftlog.core.ids import Micros
+from raftlog.machine.values.cache_costs import CacheCosts
+
 R = TypeVar("R")
 _Entries: TypeAlias = dict[tuple[int, str], tuple[object, object]]
 """An object and the value of its cached property, by the object's id and the property's name."""
@@ -18,6 +21,8 @@ _Entries: TypeAlias = dict[tuple[int, str], tuple[object, object]]
 _LRU_CACHE: Final = type(lru_cache(len))
 _MAX_SHARED: Final = 100_000
 """The max number of values that queries share. Without a limit, their temporary objects would pile up."""
+_MAX_HIT: Final[Micros] = 5
+"""A call of a cached method that takes no longer counts as a hit. Asking the cache would cost more than the hit."""
 
 
 class StateCaches:
@@ -26,7 +31,7 @@ class StateCaches:
     Invariant: a command finds every cache empty. Queries share what they have cached since the last `clear`.
     """
 
-    def __init__(self, classes: Mapping[type, Collection[str]]) -> None:
+    def __init__(self, classes: Mapping[type, Collection[str]], costs: CacheCosts) -> None:
         """Replace the caching members of these classes. Each class comes with the names that hold its state."""
         self._members = frozenset(
             cache
@@ -35,6 +40,7 @@ class StateCaches:
             if name not in saved and (cache := _replace_member(cls, name, member)) is not None
         )
         self._shared = _Contents()
+        self._costs = costs
 
     def __bool__(self) -> bool:
         return bool(self._members)
@@ -43,7 +49,7 @@ class StateCaches:
         """Run one call of the state machine, and remove what it has cached from the objects."""
         if len(self._shared.properties) > _MAX_SHARED:
             self.clear()
-        call = _Call(self._members, self._shared if is_query else _Contents())
+        call = _Call(self._members, self._shared if is_query else _Contents(), self._costs.clock)
         token = _running.set(call)
         try:
             return work()
@@ -51,6 +57,8 @@ class StateCaches:
             _running.reset(token)
             for (_, name), (instance, _) in call.filled.items():
                 vars(instance).pop(name, None)
+            for name, took in call.spent.items():
+                self._costs.record(name, took)
 
     def clear(self) -> None:
         """Drop what queries have cached. Call this before the state changes."""
@@ -61,14 +69,19 @@ class _Contents:
     def __init__(self) -> None:
         self.properties: _Entries = {}
         self.functions: dict[CachedFunction, Any] = {}
+        self.misses: dict[CachedFunction, int] = {}
+        """The misses of each function up to its last slow call."""
 
 
 class _Call:
-    def __init__(self, members: frozenset[object], contents: _Contents) -> None:
+    def __init__(self, members: frozenset[object], contents: _Contents, clock: Callable[[], Micros]) -> None:
+        self.clock = clock
         self.members = members
         self.contents = contents
         self.filled: _Entries = {}
         """The values that this call has put into objects. Any other value there is left over, as from a copy."""
+        self.spent: dict[str, Micros] = {}
+        """The time spent on filling each cache. A recursive call's time is overwritten by that of its caller."""
 
 
 _running = ContextVar[_Call | None]("running", default=None)
@@ -87,6 +100,7 @@ class _CachedProperty(cached_property[Any]):
         super().__init__(original.func)
         self.__set_name__(cls, name)
         self._name = name
+        self._label = f"{cls.__name__}.{name}"
 
     def __get__(self, instance: Any, owner: type | None = None) -> Any:
         if instance is None or (call := _call_that_owns(self)) is None:
@@ -95,7 +109,9 @@ class _CachedProperty(cached_property[Any]):
         if key not in call.filled and key in call.contents.properties:
             self.__set__(instance, call.contents.properties[key][1])
         elif key not in call.filled or self._name not in vars(instance):
+            start = call.clock() - call.spent.get(self._label, 0)
             self.__set__(instance, self.func(instance))
+            call.spent[self._label] = call.clock() - start
             call.contents.properties[key] = call.filled[key]
         return vars(instance)[self._name]
 
@@ -117,12 +133,24 @@ class CachedFunction:
     def __init__(self, original: Any) -> None:
         update_wrapper(self, original)
         self._original = original
+        self._label = getattr(original, "__qualname__", "of a method").rpartition("<locals>.")[2]
 
     def __get__(self, instance: object, owner: type | None = None) -> Any:
         return self if instance is None else MethodType(self, instance)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return self._current()(*args, **kwargs)
+        if (call := _call_that_owns(self)) is None:
+            return self._original(*args, **kwargs)
+        # Timing only the misses would need a further frame, and a recursive method could then overflow the stack.
+        function = call.contents.functions.get(self) or self._current()
+        misses = call.contents.misses
+        spent, known_misses, start = call.spent.get(self._label, 0), misses.get(self), call.clock()
+        value = function(*args, **kwargs)
+        if (took := call.clock() - start) > _MAX_HIT:
+            misses[self] = function.cache_info().misses
+            if misses[self] != known_misses:
+                call.spent[self._label] = spent + took
+        return value
 
     def cache_info(self) -> Any:
         return self._current().cache_info()

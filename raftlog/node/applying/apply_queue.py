@@ -187,6 +187,7 @@ class ApplyQueue:
             checks_code=code is not None,
         )
         self.applier.explains_faults = explains_faults
+        self.applier.cache_costs.on_warning = lambda text: on_event(text, WARNING)
         self.table_watch = TableWatch(self.applier, clock)
         self._work_ended = asyncio.Event()
         self.queries = Queries(self.applier, runner, clock, self._report_late_end, self._on_query_abandoned)
@@ -335,6 +336,8 @@ class ApplyQueue:
             )
         if stuck := self.queries.problem:
             yield Condition(Problem.QUERIES_ABANDONED, stuck)
+        for warning in self.applier.cache_costs.warnings():
+            yield Condition(Notice.COSTLY_CACHE, warning)
 
     @property
     def can_serve(self) -> bool:

@@ -1,4 +1,4 @@
-"""A partial update leaves values of the declared types, or fails in its line and leaves the object as it was."""
+"""A partial update leaves values of the declared types, or fails its command and leaves the object as it was."""
 
 import dataclasses
 import json
@@ -181,14 +181,18 @@ def test_a_dict_becomes_the_declared_class(way):
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_an_incomplete_dict_fails_in_its_line_and_changes_nothing(way):
-    node = Node()
+@pytest.mark.parametrize("level", [CHECKS_UPDATES, LEVEL])
+def test_an_incomplete_dict_fails_with_its_line_and_changes_nothing(way, level):
+    node = Node(level)
     before = node.snapshot()
     assert node.apply(encode_call(Users.update, way, {"address": {"city": "Bergen"}})).kind is Kind.FAULT
     [fault] = node.faults
     assert ".address cannot hold this value" in str(fault.cause)
     assert "missing required field `street`" in str(fault.cause)
-    assert "update" in [frame.name for frame in traceback.extract_tb(fault.cause.__traceback__)]
+    if level == CHECKS_UPDATES:
+        assert "update" in [frame.name for frame in traceback.extract_tb(fault.cause.__traceback__)]
+    else:
+        assert "test_partial_updates.py line" in str(fault.cause)
     assert node.snapshot() == before
 
 

@@ -1,0 +1,248 @@
+"""`MistypedFields`: lets a command hold mistyped values for a while, and fails it if they remain in the state.
+
+`PartialUpdates` reports each value that it cannot convert. Nearly all of them are corrected by the end, or belong to an
+object that nothing refers to any more. Only for the others is the state searched.
+"""
+
+import copy
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar, cast
+
+import msgspec
+
+from raftlog.core.entry import Command
+from raftlog.core.versions import JUDGES_FINAL_STATE
+from raftlog.machine.applying.faults import stops_applying
+from raftlog.machine.applying.state_classes import ClassFields
+from raftlog.machine.applying.state_search import StateSearch
+from raftlog.machine.division import is_atomic, unwrapped_machine
+from raftlog.machine.result import Result
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.values.object_fields import set_field
+
+R = TypeVar("R")
+
+_SWEEP_INTERVAL: Final = 1000
+"""The min number of updates after which a running command forgets the objects that no longer matter."""
+
+
+class Update(NamedTuple):
+    """An update that has put a mistyped value into a field."""
+
+    line: str
+    before: Mapping[str, Any]
+    """The values of the attributes that undo the update."""
+    newly_set: frozenset[str]
+    """The names that the update has added to a model's `model_fields_set`."""
+
+
+class _Watched(msgspec.Struct):
+    value: Any
+    fields: ClassFields
+    updates: dict[str, Update]
+    """The last mistyped update of each field, which may have been corrected since."""
+
+
+class MistypedFields:
+    """The objects to which the running command has given a mistyped value.
+
+    Invariant: reference counts only spare a search that would find nothing. So no result depends on garbage collection.
+    """
+
+    def __init__(self) -> None:
+        self.running: type[StateMachine] | None = None
+        """The class whose command or migration is running. Only then may updates be added."""
+        self.objects: dict[int, _Watched] = {}
+        self._classes: set[type] = set()
+        """The classes of all objects that the command has added, including forgotten objects."""
+        self._until_sweep = _SWEEP_INTERVAL
+
+    def run(self, machine: StateMachine | type[StateMachine], work: Callable[..., R], *args: object) -> R:
+        """Run a command or hook of `machine`. With a class, run the migration that returns its instance.
+
+        Raises:
+            TypeError: the work has left a mistyped value in the state. That update is undone.
+        """
+        outer, self.running = self.running, machine if isinstance(machine, type) else type(machine)
+        try:
+            result = work(*args)
+        except BaseException as error:
+            if self.objects and not stops_applying(error, JUDGES_FINAL_STATE):
+                if isinstance(machine, type) or is_atomic(type(machine)):
+                    self._raise_with_lines(error)
+                else:
+                    self._repair(machine)
+            raise
+        else:
+            if self.objects:
+                self._check_state(cast(StateMachine, result) if isinstance(machine, type) else machine)
+            return result
+        finally:
+            self.running = outer
+            if self._classes:
+                self._clear()
+
+    def run_batch(
+        self,
+        machine: StateMachine,
+        commands: Sequence[Command],
+        context: Context,
+        results: list[Result],
+        end: int,
+    ) -> None:
+        """Do the work of `StateMachine.apply_run`, which is faster than calling `run` for each command."""
+
+        def apply_each() -> None:
+            apply = machine.apply
+            for ordinal in range(len(results), end):
+                context.ordinal = ordinal
+                result = apply(commands[ordinal].body, context)
+                if self.objects:
+                    self._check_state(machine)
+                results.append(result)
+
+        self.run(machine, apply_each)
+
+    def add(self, value: object, fields: ClassFields, name: str, update: Update) -> None:
+        """Record that an update has put a mistyped value into a field of an object."""
+        self._until_sweep -= 1
+        if not self._until_sweep:
+            self._sweep()
+        self._classes.add(type(value))
+        self.objects.setdefault(id(value), _Watched(value, fields, {})).updates[name] = update
+
+    def add_copy(self, original: object, copied: R) -> R:
+        """Record that a copy has the mistyped values of its original, if there are any. Return the copy."""
+        if (watched := self.objects.get(id(original))) is not None and type(copied) is type(original):
+            for name, update in watched.updates.items():
+                self.add(copied, watched.fields, name, update)
+        return copied
+
+    def without_mistyped(self, value: object, update: Update) -> Update:
+        """Extend a new update of an object, so that undoing it does not bring an earlier mistyped value back."""
+        if (watched := self.objects.get(id(value))) is None:
+            return update
+        before, newly_set = dict(update.before), update.newly_set
+        for name, earlier in watched.updates.items():
+            if name in before:
+                before[name], problem = _try_converting(watched.fields, name, before[name])
+                if problem:
+                    before |= earlier.before
+                    newly_set |= earlier.newly_set
+        return Update(update.line, before, newly_set)
+
+    def _check_state(self, machine: StateMachine) -> None:
+        # An atomic class has already checked all that it stores.
+        problem = "" if is_atomic(type(machine)) else self._repair(machine)
+        self._clear()
+        if problem:
+            raise TypeError(problem)
+
+    def _clear(self) -> None:
+        self.objects, self._classes, self._until_sweep = {}, set(), _SWEEP_INTERVAL
+
+    def _sweep(self) -> None:
+        self._forget_unreferenced()
+        # A table cannot free a row that is watched. An atomic class needs the objects only for an error's text.
+        if self.running is not None and is_atomic(self.running):
+            self.objects = {key: each for key, each in list(self.objects.items()) if any(_unconverted(each))}
+        self._until_sweep = max(_SWEEP_INTERVAL, len(self.objects))
+
+    def _forget_unreferenced(self) -> None:
+        """Forget the objects that nothing else refers to. Forgetting an object may free the objects within it."""
+        while self.objects:
+            probe = _Watched([], next(iter(self.objects.values())).fields, {})
+            alone = sys.getrefcount(probe.value)
+            unused = [key for key, each in self.objects.items() if sys.getrefcount(each.value) == alone]
+            if not unused:
+                return
+            for key in unused:
+                del self.objects[key]
+
+    def _raise_with_lines(self, error: BaseException) -> None:
+        """Add the lines of the uncorrected updates to an error that may come from storing the state."""
+        if isinstance(error, TypeError | ValueError | MachineRefused):
+            self._forget_unreferenced()
+            lines = dict.fromkeys(
+                f"{type(each.value).__name__}.{name} got a mistyped value in {each.updates[name].line}"
+                for each in list(self.objects.values())
+                for name in _unconverted(each)
+            )
+            if lines:
+                raise TypeError("; ".join([str(error), *lines])).with_traceback(error.__traceback__) from None
+
+    def _repair(self, machine: StateMachine) -> str:
+        """Undo the updates whose mistyped values are in the state. Describe the first of them, or return ""."""
+        self._forget_unreferenced()
+        # Corrected objects go first: their earlier values may be all that refers to a scratch object.
+        self.objects = {key: each for key, each in list(self.objects.items()) if _outcome_of(each).changes}
+        self._forget_unreferenced()
+        if not self.objects:
+            return ""
+        machine = unwrapped_machine(machine)
+        wanted = {key: each.value for key, each in self.objects.items()}
+        outcomes = {key: _outcome_of(each) for key, each in list(self.objects.items())}
+        self.objects = {}
+        undone: dict[int, dict[str, Any]] = {}
+
+        def undo(search: StateSearch) -> Any:
+            for key in filter(wanted.__contains__, search.found):
+                if key not in undone:
+                    undone[key] = {}
+                    if unset := outcomes[key].unset:
+                        wanted[key].model_fields_set.difference_update(unset)
+                    # By now an earlier value may contain a mistyped object, or be stored in another place too.
+                    undone[key] = copy.deepcopy(undo(search.again(outcomes[key].changes)))
+            return search.change(undone)
+
+        undo(search := StateSearch(machine, set(wanted), self._classes))
+        return next(filter(None, (outcomes[key].problem for key in wanted if key in search.found)), "")
+
+
+class _Outcome(NamedTuple):
+    """What to do with an object if it is part of the state."""
+
+    changes: dict[str, Any]
+    unset: set[str]
+    problem: str
+
+
+def _outcome_of(watched: _Watched) -> _Outcome:
+    """Check the watched fields of an object again. Convert a value that has become complete, such as a dict."""
+    value, changes, unset, problems = watched.value, dict[str, Any](), set[str](), []
+    for name, update in watched.updates.items():
+        item = watched.fields.read(value, name)
+        converted, problem = _try_converting(watched.fields, name, item)
+        if problem:
+            changes |= update.before
+            unset |= update.newly_set
+            problems.append(f"the update in {update.line} was never corrected, and is undone: {problem}")
+        elif converted is not item and isinstance(value, tuple):
+            changes.setdefault(name, converted)
+        elif converted is not item:
+            set_field(value, name, converted)
+    return _Outcome(changes, unset, problems[0] if problems else "")
+
+
+def _unconverted(watched: _Watched) -> Iterable[str]:
+    """Yield the watched fields whose values do not have their declared types yet."""
+    for name in watched.updates:
+        if is_atomic(type(watched.value)):  # its attributes may already be rolled back
+            yield name
+            continue
+        item = watched.fields.read(watched.value, name)
+        converted, problem = _try_converting(watched.fields, name, item)
+        if problem or type(converted) is not type(item):
+            yield name
+
+
+def _try_converting(fields: ClassFields, name: str, item: object) -> tuple[object, str]:
+    """Return the converted value and "", or else the value itself and the reason."""
+    try:
+        return fields.converted(name, item), ""
+    except Exception as error:  # converting runs the hooks of the user's classes
+        if stops_applying(error, JUDGES_FINAL_STATE):
+            raise
+        return item, str(error) if isinstance(error, TypeError) else f"converting {name} raises {error!r}"
