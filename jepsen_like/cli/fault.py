@@ -21,6 +21,7 @@ from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.parameters import DIRECTORY, Seconds
 from raftlog.cli.terminal import print_note, spinner
+from raftlog.util.annotations import signature_of
 
 _MAX_SECONDS = 365 * 86_400
 _DURATION = Seconds(0, _MAX_SECONDS, min_open=True)
@@ -126,7 +127,7 @@ def _add_command(method: str, *parameters: click.Parameter, is_lasting: bool = T
             raise click.UsageError(str(error)) from None
         _run(invocation, directory, protocol.Inject(faults, is_held=seconds is not None), seconds)
 
-    defaults = inspect.signature(function).parameters
+    defaults = signature_of(function).parameters
     for parameter in parameters:
         if isinstance(parameter, click.Option):
             parameter.default, parameter.show_default = defaults[str(parameter.name)].default, True

@@ -12,13 +12,13 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from types import NoneType
-from typing import Any, get_type_hints
+from typing import Any
 
 import msgspec
 
 from raftlog.machine.serialization import encode_result, why_unsupported
 from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
-from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.util.annotations import hints_of, signature_of
 
 _POLL_SECONDS = 0.05
 _originals: "dict[str, _OutsideFunction]" = {}
@@ -96,8 +96,8 @@ class _OutsideFunction:
         self.name = name
         try:
             self.original: Callable[..., Any] = pkgutil.resolve_name(name)
-            self._signature = inspect.signature(self.original)
-            self._hints = with_deferred_imports(self.original, lambda: get_type_hints(self.original))
+            self._signature = signature_of(self.original)
+            self._hints = hints_of(self.original)
         except (ValueError, TypeError, ImportError, AttributeError, NameError) as error:
             raise ValueError(
                 f"outside: {name!r} is not a function such as 'shop.send_mail': {error}"

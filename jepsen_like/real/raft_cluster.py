@@ -7,7 +7,6 @@ be called from a synchronous test or from any thread. `jepsen_like.real.async_cl
 """
 
 import asyncio
-import inspect
 import os
 import sys
 import threading
@@ -46,6 +45,7 @@ from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, 
 from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable
 from raftlog.server import BadMachine, load_machine
+from raftlog.util.annotations import signature_of
 from raftlog.util.clock import SystemClock, keep_time_running
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
 
@@ -461,7 +461,7 @@ def raft_cluster(
 
 def check_options(options: Mapping[str, object], *further: str) -> None:
     """Raise TypeError if the name of an option is neither one of `raft_cluster` nor among `further`."""
-    _directory, *names = inspect.signature(raft_cluster).parameters
+    _directory, *names = signature_of(raft_cluster).parameters
     check_option_names(options, [*names, *further], "raft_cluster")
 
 
@@ -556,7 +556,7 @@ class SharedClusters:
     def __call__(self, **options: Any) -> RaftCluster:
         """Return the cluster with these `raft_cluster` options, starting the cluster on first use."""
         check_options(options)
-        bound = inspect.signature(raft_cluster).bind(None, **options)
+        bound = signature_of(raft_cluster).bind(None, **options)
         bound.apply_defaults()
         for arguments, cluster in self._running:
             if arguments == bound.arguments:

@@ -51,6 +51,7 @@ from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import outside
+from raftlog.util.annotations import signature_of
 from raftlog.util.worker.fork import Fork
 
 
@@ -449,7 +450,7 @@ def _check_arguments(machine: Callable[[], StateMachine], workload: Workload | N
         return
     if not inspect.iscoroutinefunction(workload):
         raise ValueError(f"the workload {workload!r} is not `async def workload(client, random)`")
-    if len(inspect.signature(workload).parameters) != 2:
+    if len(signature_of(workload).parameters) != 2:
         raise ValueError(f"the workload {workload.__qualname__} must take (client, random)")
     check_restorable(machine)
 

@@ -21,6 +21,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.machine.values.nodes import children, unwrapped
 from raftlog.machine.values.type_tree import UnsupportedType, is_table, type_tree
+from raftlog.util.annotations import signature_of
 
 if TYPE_CHECKING:
     from raftlog.machine.atomic.shards import StoredState
@@ -190,7 +191,7 @@ def _hook_owners(machine: type) -> list[type]:
 
 def _is_hook(member: object) -> bool:
     """Return False for a command or helper that merely has the hook's name."""
-    return inspect.isfunction(member) and list(inspect.signature(member).parameters)[1:] == ["owns"]
+    return inspect.isfunction(member) and list(signature_of(member).parameters)[1:] == ["owns"]
 
 
 def _marked_attributes(machine: type[StateMachine]) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cache
 from inspect import Parameter
 from types import BuiltinMethodType, GenericAlias
-from typing import Any, ClassVar, Self, dataclass_transform, get_type_hints
+from typing import Any, ClassVar, Self, dataclass_transform
 
 import msgspec
 
@@ -21,8 +21,8 @@ from raftlog.machine.serialization import (
     why_unsupported,
 )
 from raftlog.machine.values.codec import RESULTS, own_encoder
-from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable
 
 
@@ -65,7 +65,7 @@ class MachineError(Portable, Exception):
         super().__init_subclass__()
         # Make the class a dataclass. Generate an `__init__` if it adds fields, or inherits only plain fields.
         has_own_init = "__init__" in vars(cls)
-        adds_fields = any("ClassVar" not in str(kind) for kind in inspect.get_annotations(cls).values())
+        adds_fields = any("ClassVar" not in str(kind) for kind in annotations_of(cls).values())
         generates_init = not has_own_init and (adds_fields or (bool(cls._fields) and cls._parameters is None))
         if not generates_init and not cls.__doc__:  # Python 3.11.2 fails to derive one from a built-in base
             cls.__doc__ = f"{cls.__name__}()"
@@ -73,7 +73,7 @@ class MachineError(Portable, Exception):
         cls._fields = _field_names(cls)
         # If `__init__` does more than set the fields, send its arguments, so that the client can call it again.
         if has_own_init or generates_init:
-            parameters = tuple(inspect.signature(cls.__init__).parameters.values())[1:]
+            parameters = tuple(signature_of(cls.__init__).parameters.values())[1:]
             does_more = (
                 has_own_init
                 or hasattr(cls, "__post_init__")
@@ -259,10 +259,11 @@ class _ErrorEncoding:
 
 def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
     """Return the name, type and default of each value that is sent for an error class."""
-    hints = with_deferred_imports(error, lambda: get_type_hints(error))
+    hints = hints_of(error)
     if error._parameters is not None:
+        is_needed = any(_type_of(parameter, hints) is object for parameter in error._parameters)
         with suppress(NameError):  # the fields may tell the types as well
-            hints |= get_type_hints(error.__init__)
+            hints |= hints_of(error.__init__, may_import=is_needed)
         fields = [
             (parameter.name, _type_of(parameter, hints), _default(parameter))
             for parameter in error._parameters

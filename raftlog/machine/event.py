@@ -23,8 +23,8 @@ from raftlog.machine.serialization import (
     why_unsupported,
 )
 from raftlog.machine.values.codec import RESULTS, own_encoder
-from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.models import is_model
+from raftlog.util.annotations import with_deferred_imports
 from raftlog.util.picklable_error import Portable
 
 MAX_BYTES_PER_COMMAND = 4 << 20

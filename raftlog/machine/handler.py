@@ -8,14 +8,14 @@ import math
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from types import UnionType
-from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, ParamSpec, TypeAlias, TypeVar, Union, get_args, get_origin
 from weakref import WeakKeyDictionary
 
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Method
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.util.annotations import hints_of, signature_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -136,7 +136,7 @@ def handler(
             if function.__module__ == "__main__" != own[own_name].function.__module__:
                 return function  # a script that the class's module has also imported under its own name
             raise MachineRefused(f"{where} is defined twice: give each handler its own name")
-        parameters = list(inspect.signature(function).parameters.values())
+        parameters = list(signature_of(function).parameters.values())
         if not 1 <= len(parameters) <= 2 or any(
             each.kind > each.POSITIONAL_OR_KEYWORD for each in parameters
         ):
@@ -167,9 +167,7 @@ def _event_types(
 ) -> dict[str, type[AnyEvent]]:
     emitted = {kind.__name__: kind for kind in machine.emits}
     try:
-        hint = with_deferred_imports(function, lambda: get_type_hints(function, localns=emitted)).get(
-            parameter
-        )
+        hint = hints_of(function, emitted).get(parameter)
     except (NameError, TypeError) as error:
         raise MachineRefused(f"{where} has an annotation that cannot be resolved: {error}") from None
     hint = getattr(hint, "__value__", hint)  # an alias made by `type`

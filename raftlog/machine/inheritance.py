@@ -5,8 +5,9 @@ created, that call corrupts the subclass cache of an `ABC` base.
 """
 
 from collections.abc import Callable, Sequence
-from inspect import get_annotations
 from typing import Any
+
+from raftlog.util.annotations import annotations_of
 
 HOOKS = ("session_ended", "shift_times", "begin_history")
 
@@ -20,7 +21,7 @@ def saving_classes(cls: type, root: type, methods: Sequence[str]) -> list[type]:
 def attributes_outside(cls: type, parts: Sequence[type], root: type) -> list[str]:
     """Return the attributes annotated in `cls` and its bases, except in `parts` and the classes they inherit from."""
     others = [base for base in _classes_below(cls, root) if not any(base in part.__mro__ for part in parts)]
-    return [name for base in others for name in get_annotations(base)]
+    return [name for base in others for name in annotations_of(base)]
 
 
 def join_bases(cls: type, root: type) -> None:

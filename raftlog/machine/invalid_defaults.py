@@ -13,7 +13,7 @@ of an earlier release must reach the same state.
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, get_origin, get_type_hints
+from typing import Any, get_origin
 
 import msgspec
 from msgspec import Raw
@@ -23,6 +23,7 @@ from msgspec.msgpack import decode, encode
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder
 from raftlog.machine.values.nodes import walk_type
 from raftlog.machine.values.type_tree import is_native, msgspec_tree
+from raftlog.util.annotations import hints_of
 
 _WithFields = shapes.StructType | shapes.DataclassType | shapes.NamedTupleType
 _forbidden_by_class: dict[type, dict[str, bytes]] = {}
@@ -126,9 +127,7 @@ def _forbidden_defaults(node: _WithFields) -> dict[str, bytes]:
         for field in node.fields:
             if field.default is not msgspec.NODEFAULT:
                 with suppress(TypeError, NameError, OverflowError):  # the default has no encoding
-                    if not _allows(
-                        get_type_hints(cls, include_extras=True).get(field.name, Any), field.default
-                    ):
+                    if not _allows(hints_of(cls, include_extras=True).get(field.name, Any), field.default):
                         forbidden[field.name] = encode(field.default)
         _forbidden_by_class[cls] = forbidden
     return _forbidden_by_class[cls]

@@ -18,7 +18,6 @@ from typing import (
     ParamSpec,
     TypeAlias,
     TypeVar,
-    get_type_hints,
     overload,
 )
 
@@ -45,12 +44,13 @@ from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
-from raftlog.machine.values.deferred_imports import with_deferred_imports
+from raftlog.machine.values.converter_warning import Place
 from raftlog.machine.values.models import default_of, is_field_info
 from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault
 from raftlog.machine.values.object_fields import ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
 from raftlog.machine.values.validation import ArgumentRules, has_rules
+from raftlog.util.annotations import hints_of, signature_of
 
 Direct = ParamSpec("Direct")
 """A method's parameters as written, without `self`: what a caller in the same process passes."""
@@ -100,7 +100,7 @@ class Method(Generic[Direct, Wire, R_co]):
         self.merge = merge
         self.__doc__ = function.__doc__
         self.__name__ = function.__name__
-        self.__signature__ = with_deferred_imports(function, lambda: inspect.signature(function))
+        self.__signature__ = signature_of(function)
         """The signature as written, for `help` and editors."""
         self.__module__ = function.__module__
         self.__qualname__ = function.__qualname__
@@ -365,7 +365,7 @@ class Call:
         self.parameters = tree.fields
         self.has_rules = has_rules(tree)
         """Whether pydantic has limits or validators for the arguments."""
-        self.rules = ArgumentRules(tree)
+        self.rules = ArgumentRules(tree, Place(owner, function))
         self.shard_rule = (
             None if method.shard_by is None else ShardRule(self.where, self.shapes[0], method.shard_by)
         )
@@ -544,9 +544,7 @@ def _refuse_private_fields(result: object) -> bytes:
 
 def _hints(owner: type, function: Callable[..., Any], where: str) -> dict[str, Any]:
     try:
-        return with_deferred_imports(
-            function, lambda: get_type_hints(function, localns=dict(vars(owner)), include_extras=True)
-        )
+        return hints_of(function, dict(vars(owner)), include_extras=True)
     except NameError as error:
         raise MachineRefused(f"{where} has an annotation that cannot be resolved: {error}") from None
 

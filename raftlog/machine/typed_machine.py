@@ -9,7 +9,7 @@ import copy
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
-from typing import Any, ClassVar, Final, get_args, get_origin, get_type_hints
+from typing import Any, ClassVar, Final, get_args, get_origin
 
 import msgspec
 
@@ -26,10 +26,10 @@ from raftlog.machine.saving.marks import without_marks
 from raftlog.machine.saving.strategy import choose_state, detect_tables
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
-from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.ordered_sets import order_attributes
 from raftlog.machine.values.type_tree import UnknownZone, is_table
 from raftlog.machine.values.validation import InvalidValue
+from raftlog.util.annotations import hints_of
 
 NO_MATCHING_METHOD = refusal(Kind.BAD_COMMAND, "no such method, or arguments that do not fit it")
 """The result of a command that matches no method.
@@ -543,7 +543,7 @@ def state_annotations(cls: type[Machine]) -> dict[str, Any]:
         name: member for name, member in vars(cls).items() if not issubclass(type(member), StoredAttribute)
     }
     try:
-        hints = with_deferred_imports(cls, lambda: get_type_hints(cls, localns=names, include_extras=True))
+        hints = hints_of(cls, names, include_extras=True)
     except (NameError, TypeError) as error:
         raise MachineRefused(f"{cls.__name__} has an annotation that cannot be resolved: {error}") from None
     return {

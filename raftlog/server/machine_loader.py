@@ -16,6 +16,7 @@ from raftlog.machine.naming import SHORT_NAMES, why_not_importable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.util.annotations import signature_of
 from raftlog.util.tracebacks import describe_with_line
 from raftlog.util.worker import importing_machine
 from raftlog.util.worker.machine_import import OWN_PACKAGE, import_bundled
@@ -159,7 +160,7 @@ def _validate_class(spec: str, candidate: object) -> type[StateMachine]:
 def _required_parameters(machine: type[StateMachine]) -> list[str]:
     """Return the names of the constructor's required parameters."""
     try:
-        parameters = inspect.signature(machine).parameters.values()
+        parameters = signature_of(machine).parameters.values()
     except (TypeError, ValueError):
         return []
     return [

@@ -6,11 +6,13 @@ The peer and client wire formats create one `StructCodec` for each frame type.
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from types import NoneType
-from typing import Any, Generic, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import Any, Generic, TypeAlias, TypeVar, get_args
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
+
+from raftlog.util.annotations import hints_of
 
 T = TypeVar("T")
 M = TypeVar("M", bound=Message)
@@ -183,5 +185,5 @@ def _fields(struct: type) -> Iterator[tuple[str, Any, object]]:
         for field in msgspec.structs.fields(struct):
             yield field.name, field.type, field.default
     else:  # a named tuple
-        for name, kind in get_type_hints(struct).items():
+        for name, kind in hints_of(struct).items():
             yield name, kind, msgspec.NODEFAULT

@@ -8,7 +8,7 @@
 - `process_limits`: the limits on memory and open files, and stacks that are large enough for SQLite's recursion.
 - `startup`, `process_exit`: the check of the operating system, SIGTERM for a container's first process, and threads
   that would outlast the program.
-- `syntax_trees`: parsing Python source in any thread.
+- `syntax_trees`, `annotations`: parsing Python source in any thread; reading annotations and signatures.
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.
 - `first_run`, `tracebacks`, `waiting`: what people see of the user's code, of its exceptions, and of long waits.
 - `log_events`: the stable names of log events.

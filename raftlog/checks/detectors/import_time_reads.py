@@ -8,7 +8,6 @@ import ast
 import copy
 import datetime as dt
 import importlib
-import inspect
 import linecache
 import os
 import sys
@@ -34,6 +33,7 @@ from raftlog.checks.detectors.side_effects import (
 )
 from raftlog.machine.inheritance import as_written
 from raftlog.machine.saving.attributes import StoredAttribute
+from raftlog.util.annotations import signature_of
 
 IMPORT_TIME_ADVICE = "every node reads its own; write the value in the class, or let a command set it"
 
@@ -255,7 +255,7 @@ def _set_default(owner: Any, name: str, value: object, replacement: object) -> N
 
 
 def _alter_default(function: FunctionType, name: str, variant: int) -> str:
-    parameter = inspect.signature(function).parameters[name]
+    parameter = signature_of(function).parameters[name]
     replacement = other_value(parameter.default, variant)
     if replacement is _MISSING or replacement == parameter.default:
         return ""

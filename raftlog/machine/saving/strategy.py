@@ -7,7 +7,6 @@ the class's own attributes.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from inspect import get_annotations
 from itertools import chain
 from types import GenericAlias
 from typing import Any, get_args, get_origin
@@ -18,6 +17,7 @@ from raftlog.machine import inheritance
 from raftlog.machine.saving import plain_data
 from raftlog.machine.saving.attributes import ClassState, attributes_of, can_save
 from raftlog.machine.serialization import MachineRefused
+from raftlog.util.annotations import annotations_of
 
 _PARTS_KEY = "raftlog_parts"
 TABLES_MAGIC = b"\xc1tables"
@@ -266,4 +266,4 @@ def _attributes_of(part: Any, machine: object) -> set[str]:
         part.__init__(probe)
     except TypeError:  # the constructor requires arguments
         probe = machine
-    return set(chain(attributes_of(probe), *map(get_annotations, part.__mro__)))
+    return set(chain(attributes_of(probe), *map(annotations_of, part.__mro__)))

@@ -2,11 +2,12 @@
 
 - `type_tree`: turns an annotation into a tree of `nodes`, or explains why the annotation is not supported.
 - `models`: reads the declarations of pydantic's classes.
-- `deferred_imports`: resolves names that a module imports only for type checkers.
 - `codec`: encodes and decodes the values of such a tree, without running any validator.
 - `validation`: runs pydantic's validation, before a call enters the log.
 - `output_schema`: the rules of pydantic that hold for a value that is already converted.
 - `validator_effects`: tells validators that convert from those that only check.
+- `validator_methods`: the validators that a plain class declares as methods.
+- `converter_warning`: names the fields and parameters whose rules may be skipped.
 - `object_fields`: the fields of objects, and the data that an object would lose.
 - `field_values`: converts a value that a command stores to the declared type of its field.
 - `caches`: cached properties and methods whose values last for one command.

@@ -651,7 +651,8 @@ def _has_changing_hook(node: shapes.Type) -> bool:
         return False
     cls = classes_of(node)[0]
     return any(
-        assigned_by(getattr(cls, hook, None), cls) for hook in ("__post_init__", "__attrs_post_init__")
+        assigned_by(getattr(cls, hook, None), cls, in_any_container=True)
+        for hook in ("__post_init__", "__attrs_post_init__")
     )
 
 

@@ -16,8 +16,8 @@ from typing import Annotated, Any, get_args
 
 from msgspec import NODEFAULT
 
-from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.nodes import CallerDefault, TextType
+from raftlog.util.annotations import with_deferred_imports
 
 _STAND_INS: dict[str, Any] = {
     "EmailStr": str,

@@ -2,8 +2,11 @@
 
 The result takes instances, without aliases. It has no converter, and none of the rules that precede a converter: a
 password of at most 40 characters may have a hash of 64. Only the sign of a number stays limited.
+
+No rule is dropped silently: `_Scope.skip` reports each one, and `_watched` reports a check that turns out to convert.
 """
 
+import copy
 import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -13,7 +16,14 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.machine.values import models
-from raftlog.machine.values.validator_effects import EVERYTHING, assigned_by, converted_by, is_builtin
+from raftlog.machine.values.converter_warning import Place
+from raftlog.machine.values.validator_effects import (
+    EVERYTHING,
+    assigned_by,
+    converted_by,
+    is_builtin,
+    names_in,
+)
 
 _ANYTHING: Final = {"type": "any"}
 _CLASSES: Final = ("model", "dataclass")
@@ -29,6 +39,7 @@ _IMMUTABLE: Final = (
     "timedelta",
     "uuid",
 )
+_TEXT_CONVERTERS: Final = ("to_lower", "to_upper", "strip_whitespace")
 _NESTED: Final = ("schema", "fields", "choices", "steps")
 """The endings of the keys under which a schema has further schemas."""
 _OMITTED: Final = (
@@ -42,21 +53,45 @@ class _Scope(NamedTuple):
 
     config: Mapping[str, Any]
     definitions: Mapping[str, Any]
+    place: Place
+    skipped: list[Place]
+    """Where rules have been dropped so far."""
     converted: frozenset[str] = frozenset()
     """The fields of the next class that its enclosing validators may change."""
     has_converted_siblings: bool = False
     """Whether other fields may have changed since a field's validators saw them."""
     is_unconverted: bool = False
 
+    def skip(self) -> None:
+        """Report a rule that has no effect here."""
+        self.skipped.append(self.place)
+        self.place.warn()
+
+    def inside(self, schema: Any, subject: str) -> "_Scope":
+        """Return the scope of a field or validator of a class. Only pydantic's classes validate when they are built."""
+        cls = schema["cls"]
+        is_validated = (
+            models.is_model(cls)
+            or models.is_pydantic_dataclass(cls)
+            or schema.get("config", {}).get("revalidate_instances") == "always"
+        )
+        return self._replace(place=self.place.at(cls, "" if is_validated else subject))
+
 
 def output_validator(
-    schema: Any, config: Mapping[str, Any], *, is_unconverted: bool = False
+    schema: Any, config: Mapping[str, Any], place: Place, *, is_unconverted: bool = False
 ) -> Callable[[Any], Any]:
     """Return a function that raises pydantic's `ValidationError` for a value that the schema cannot have produced.
 
     With `is_unconverted`, no "after" validator has seen the value, so those validators and their limits apply too.
     """
-    return _validator(_rewrite(schema, _Scope(config, {}, is_unconverted=is_unconverted)), config)
+    return _validator(_rewrite(schema, _Scope(config, {}, place, [], is_unconverted=is_unconverted)), config)
+
+
+def has_converter(schema: Any, config: Mapping[str, Any]) -> bool:
+    """Return whether a schema's output may differ from its input in more than the type."""
+    _rewrite(schema, scope := _Scope(config, {}, Place(), []))
+    return bool(scope.skipped)
 
 
 def is_default(value: object, default: object) -> bool:
@@ -88,15 +123,19 @@ def _rewrite(schema: Any, scope: _Scope) -> Any:
         return schema
     if not isinstance(kind := schema.get("type"), str):  # the fields of a class, or the choices of a union
         return {key: _rewrite(part, scope) for key, part in schema.items()}
+    if kind == "json" or (
+        kind == "str" and any(schema.get(key, scope.config.get(f"str_{key}")) for key in _TEXT_CONVERTERS)
+    ):
+        scope.skip()
     match kind:
         case "definitions":
             definitions = {part["ref"]: part for part in schema["definitions"]}
             return _rewrite(schema["schema"], scope._replace(definitions=definitions))
         case "definition-ref":
             return _rewrite(*_resolve(schema, scope))
-        case "json" | "function-before" if kind == "json" or not is_builtin(schema["function"]["function"]):
+        case "json":
             return _rewrite(schema.get("schema", _ANYTHING), scope)
-        case "function-after" | "function-wrap" | "function-plain":
+        case "function-before" | "function-after" | "function-wrap" | "function-plain":
             return _function_schema(schema, scope)
         case "model" | "dataclass":
             return _instance_schema(schema, scope)
@@ -135,28 +174,108 @@ def _function_schema(schema: Any, scope: _Scope) -> Any:
     function, inner = schema["function"]["function"], schema.get("schema", _ANYTHING)
     if is_builtin(function):
         is_decoder = getattr(function, "__name__", "").startswith("decode")  # base64
+        if is_decoder or _normalizes(function):
+            scope.skip()
         return _ANYTHING if is_decoder else _rewrite_parts(schema, scope)
-    target, is_after = _innermost(inner, scope), schema["type"] == "function-after"
+    mode, target = schema["type"].removeprefix("function-"), _innermost(inner, scope)
     cls = target["cls"] if target["type"] in _CLASSES else None
-    if is_after and scope.is_unconverted:
+    if mode == "after" and scope.is_unconverted:
         converted = set[str]()
-    elif is_after:
-        converted = converted_by(function, cls, is_immutable=target["type"] in _IMMUTABLE)
     else:
-        converted = {EVERYTHING} if cls is None else assigned_by(function, cls)
-    if converted and cls is None:
+        is_immutable = target["type"] in _IMMUTABLE
+        converted = converted_by(function, cls, is_immutable=is_immutable, has_handler=mode == "wrap")
+    if cls and mode != "before":
+        changed = converted if mode == "after" else assigned_by(function, cls)
+        scope = scope._replace(converted=scope.converted | changed)
+    count = len(scope.skipped)
+    rules = _rewrite(inner, scope)
+    if cls and hasattr(cls, name := getattr(function, "__name__", "")):
+        scope = scope.inside(target, f"validator '{name}'")
+    # Only the caller has a context, the other fields as they were, and the input of the inner converters.
+    lacks_info = schema["function"]["type"] != "no-info" and (
+        scope.has_converted_siblings or "context" in names_in(function)
+    )
+    lacks_input = mode != "after" and (len(scope.skipped) > count or not scope.place.subject)
+    if converted or scope.converted or lacks_info or lacks_input:
+        scope.skip()
+        if cls or mode == "before" or (mode == "after" and not converted):
+            return rules
         return _sign_schema(schema, target, scope) or _objects_schema(inner, scope)
-    scope = scope._replace(converted=scope.converted | converted)
-    # Only the caller has a context, and the other fields as they were.
-    names = getattr(getattr(getattr(function, "func", function), "__code__", None), "co_names", ())
-    lacks_info = "context" in names or (
-        scope.has_converted_siblings and schema["function"]["type"] != "no-info"
-    )
-    return (
-        _rewrite_parts(schema, scope)
-        if is_after and not (scope.converted or lacks_info)
-        else _rewrite(inner, scope)
-    )
+    if scope.place.subject:
+        function = (_watched if mode == "after" else _on_input)(function, scope.place)
+    kind = "function-before" if mode == "plain" else schema["type"]
+    kept = {"type": kind, "function": schema["function"] | {"function": function}, "schema": rules}
+    # An object has the rules of its class, even if a "wrap" validator does not call its handler.
+    return {"type": "chain", "steps": [rules, kept]} if cls and mode == "wrap" else kept
+
+
+def _normalizes(builtin: Any) -> bool:
+    """Return whether a function of pydantic may rewrite a text, as that of an email address or a phone number does."""
+    function = getattr(builtin, "func", builtin)
+    return function.__module__.startswith("pydantic_extra_types") or "EmailStr" in repr(function)
+
+
+def _watched(check: Callable[..., Any], place: Place) -> Callable[..., Any]:
+    """Return a function that runs a presumed check, and warns if the check changes the value after all."""
+
+    def run(value: Any, *more: Any) -> Any:
+        before = _content(value)
+        try:
+            result = check(value, *more)
+        except (TypeError, AttributeError):
+            if not more or getattr(more[-1], "data", {}) is not None:
+                raise
+            place.warn()  # an annotation is checked without the other fields of its class
+            return value
+        if (after := _content(result)) is not before and after != before:
+            place.warn()
+        return result
+
+    return run
+
+
+def _content(value: Any) -> object:
+    """Return what a value holds now, in a form that later changes do not affect."""
+    if isinstance(value, int | str | float | bytes):
+        return value
+    try:
+        return msgspec.msgpack.encode(value)
+    except (TypeError, ValueError, OverflowError):
+        return repr(value)
+
+
+def _on_input(check: Callable[..., Any], place: Place) -> Callable[..., Any]:
+    """Return a function that runs a check for raw input on a value that pydantic may have parsed already.
+
+    The check may demand the raw form, such as text for a date. A value is therefore rejected only if no form passes.
+    """
+    from pydantic_core import to_jsonable_python
+
+    forms: list[Callable[[Any], Any]] = [copy.copy, to_jsonable_python]
+    if "str" in (names := names_in(check)) and names & {"isinstance", "type"}:
+        forms.append(lambda value: str(value) if isinstance(value, int | float) else value)
+    watched = _watched(check, place)
+
+    def run(value: Any, *more: Any) -> Any:
+        rejection = None
+        for form in forms:
+            with suppress(Exception):  # the value has no such form, or the check cannot read that form
+                given = form(value)
+                try:
+                    watched(given, *more)
+                except (ValueError, AssertionError) as error:
+                    rejection = rejection or error
+                    continue
+                if rejection is None:
+                    return value
+                rejection = None
+                break
+        if rejection:
+            raise rejection
+        place.warn()
+        return value
+
+    return run
 
 
 def _sign_schema(converter: Any, number: Any, scope: _Scope) -> Any:
@@ -190,10 +309,16 @@ def _instance_schema(schema: Any, scope: _Scope) -> Any:
         for hook in ("__init__", "model_post_init") if models.is_model(cls) else ("__post_init__",):
             converted |= assigned_by(getattr(cls, hook, None), cls)
     config = {**schema.get("config", {}), "validate_default": False}
-    scope = _Scope(config, scope.definitions, has_converted_siblings=bool(converted))
+    scope = _Scope(
+        config, scope.definitions, scope.place, scope.skipped, has_converted_siblings=bool(converted)
+    )
 
     def rewrite(name: str, part: Any) -> Any:
-        return (_objects_schema if converted & {name, EVERYTHING} else _rewrite)(part, scope)
+        field = scope.inside(schema, f"field '{name}'")
+        if not converted & {name, EVERYTHING}:
+            return _rewrite(part, field)
+        field.skip()
+        return _objects_schema(part, field)
 
     if is_root := schema.get("root_model"):
         fields, inner = {}, rewrite("root", schema["schema"])
@@ -209,15 +334,29 @@ def _instance_schema(schema: Any, scope: _Scope) -> Any:
         inner["fields"] = list(fields.values()) if is_list else fields
     validate = _validator(inner, config)
     defaults = {name: _constant_default(field["schema"]) for name, field in fields.items()}
+    # A "before" validator of the whole class reads the raw dict, whose keys an object does not keep.
+    outer = schema["schema"]
+    while not is_root and outer["type"] == "function-before":
+        scope.inside(schema, f"validator '{getattr(outer['function']['function'], '__name__', '')}'").skip()
+        outer = outer["schema"]
+    is_model, is_dict = models.is_model(cls), issubclass(cls, dict)
 
     def check(value: Any) -> None:
-        if not isinstance(value, cls):
+        if not isinstance(value, dict if is_dict else cls):
             raise ValueError(f"expected {cls.__name__}")
-        values = vars(value) if models.is_model(cls) else {name: getattr(value, name) for name in defaults}
+        values = (
+            vars(value)
+            if is_model
+            else value
+            if is_dict
+            else {name: getattr(value, name) for name in defaults}
+        )
         given = {
-            name: values[name] for name, default in defaults.items() if not is_default(values[name], default)
+            name: values[name]
+            for name, default in defaults.items()
+            if name in values and not is_default(values[name], default)
         }
-        validate(value.root if is_root else given)
+        validate(values["root"] if is_root else given)
 
     return _check_schema(check)
 

@@ -15,7 +15,7 @@ from functools import cache, partial
 from operator import attrgetter
 from pathlib import PurePath
 from types import UnionType
-from typing import Annotated, Any, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, TypeVar, get_args, get_origin
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -23,7 +23,6 @@ from msgspec import NODEFAULT
 from msgspec import inspect as shapes
 
 from raftlog.machine.values import models
-from raftlog.machine.values.deferred_imports import with_deferred_imports
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     SET_TYPES,
@@ -39,6 +38,7 @@ from raftlog.machine.values.nodes import (
     unwrapped,
     walk_type,
 )
+from raftlog.util.annotations import hints_of
 
 OPAQUE = "has no concrete type: name the exact type, or use Any for JSON values"
 RECURSIVE = (
@@ -483,7 +483,7 @@ def _hints(annotation: Any) -> dict[str, Any]:
 
 @cache
 def _declared_hints(cls: Any) -> dict[str, Any]:
-    return with_deferred_imports(cls, lambda: get_type_hints(cls, include_extras=True))
+    return hints_of(cls, include_extras=True)
 
 
 def _substitute(hint: Any, values: Mapping[Any, Any]) -> Any:

@@ -6,7 +6,7 @@ rules of `output_schema`, because nothing may have validated an object, or it ma
 """
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum, auto
@@ -18,6 +18,7 @@ from msgspec import inspect as shapes
 
 from raftlog.machine.values import models
 from raftlog.machine.values.codec import ARGUMENTS, UnionCodec, codec_of
+from raftlog.machine.values.converter_warning import Place
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     ObjectType,
@@ -28,9 +29,14 @@ from raftlog.machine.values.nodes import (
     has_node,
     walk_type,
 )
-from raftlog.machine.values.object_fields import set_field
-from raftlog.machine.values.output_schema import is_default, output_validator
-from raftlog.machine.values.validator_effects import EVERYTHING, converted_by_decorators
+from raftlog.machine.values.object_fields import field_names, set_field
+from raftlog.machine.values.output_schema import has_converter, is_default, output_validator
+from raftlog.machine.values.validator_effects import EVERYTHING
+from raftlog.machine.values.validator_methods import (
+    converted_by_methods,
+    schema_of_methods,
+    validator_methods,
+)
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
@@ -83,14 +89,19 @@ def shorten(text: str) -> str:
 
 def has_rules(node: shapes.Type) -> bool:
     """Return whether pydantic has anything to validate in a type."""
-    return has_node(node, (PydanticClass, Validated))
+    return any(
+        isinstance(part, PydanticClass | Validated)
+        or (isinstance(part, OBJECT_TYPES) and validator_methods(get_origin(part.cls) or part.cls))
+        for part in walk_type(node)
+    )
 
 
 class ArgumentRules:
     """The rules for a method's arguments. Methods take a call's struct, and raise `InvalidValue`."""
 
-    def __init__(self, call: shapes.StructType) -> None:
-        self._fields = _Fields(call)
+    def __init__(self, call: shapes.StructType, place: Place) -> None:
+        """Collect the rules, and warn of those that may be skipped."""
+        self._fields = _Fields(call, place, is_call=True)
 
     def convert(self, call: Any) -> tuple[Any, ...]:
         """Return a Python caller's arguments, converted except for the objects that the caller has built."""
@@ -115,7 +126,7 @@ class ArgumentRules:
 
 def input_converter(node: shapes.Type) -> Step:
     """Return a function that converts raw input of a type, or raises `InvalidValue`."""
-    return partial(_visitor(node), _Mode.JSON)
+    return partial(_visitor(node, Place()), _Mode.JSON)
 
 
 _fields_by_class: dict[Any, "_Fields"] = {}
@@ -125,7 +136,7 @@ def build_from_input(node: PydanticClass, fields: dict[str, Any]) -> Any:
     """Build a pydantic dataclass from fields that were read from JSON, whose plain objects are not yet converted."""
     if node.cls not in _fields_by_class:
         with_objects = tuple(field for field in node.fields if has_node(field.type, OBJECT_TYPES))
-        _fields_by_class[node.cls] = _Fields(msgspec.structs.replace(node, fields=with_objects))
+        _fields_by_class[node.cls] = _Fields(msgspec.structs.replace(node, fields=with_objects), Place())
     revalidates = (
         getattr(classes_of(node)[0], "__pydantic_config__", {}).get("revalidate_instances") == "always"
     )
@@ -183,17 +194,20 @@ def _with_item(container: Any, path: Sequence[str | int], item: Any) -> Any:
     return items | {path[0]: _with_item(items.get(path[0]), path[1:], item)}
 
 
-def _visitor(node: shapes.Type) -> _Visit:
+def _visitor(node: shapes.Type, place: Place) -> _Visit:
     if not has_rules(node):
         return _unchanged
     if isinstance(node, PydanticClass):
-        return partial(_in_pydantic_class, node, output_validator(adapter_of(node.cls).core_schema, {}))
+        check = output_validator(adapter_of(node.cls).core_schema, {}, place.at(None, ""))
+        if opaque := {classes_of(part)[0]: _visitor(part, place) for part in _opaque_objects(node)}:
+            check = partial(_check_opaque, opaque, check)
+        return partial(_in_pydantic_class, node, check)
     if isinstance(node, OBJECT_TYPES):
-        return partial(_in_object, node, _Fields(node))
-    visits = list(map(_visitor, children(node)))
+        return partial(_in_object, node, _Fields(node, place))
+    visits = [_visitor(child, place) for child in children(node)]
     match node:
         case Validated():
-            return _Annotation(node, visits[0]).visit
+            return _Annotation(node, visits[0], place).visit
         case shapes.Metadata():
             return visits[0]
         case shapes.UnionType():
@@ -211,7 +225,7 @@ def _unchanged(mode: _Mode, value: Any) -> Any:
 class _Annotation:
     """The rules of one `Annotated` type, or of a special type of pydantic."""
 
-    def __init__(self, node: Validated, inner: _Visit) -> None:
+    def __init__(self, node: Validated, inner: _Visit, place: Place) -> None:
         from pydantic import BeforeValidator, Json
         from pydantic_core import SchemaError
 
@@ -234,8 +248,12 @@ class _Annotation:
         except SchemaError:  # pydantic's default engine has no look-around or backreferences
             config["regex_engine"] = "python-re"
             adapter = _adapter(annotation, config)
-        self._convert, self._check = adapter.validate_python, output_validator(adapter.core_schema, config)
-        self._check_unconverted = output_validator(adapter.core_schema, config, is_unconverted=True)
+        self._convert, self._check = (
+            adapter.validate_python,
+            output_validator(adapter.core_schema, config, place),
+        )
+        self.has_converter = partial(has_converter, adapter.core_schema, config)
+        self._check_unconverted = output_validator(adapter.core_schema, config, Place(), is_unconverted=True)
         parsers: Any = (BeforeValidator, Json)
         self._is_json = any(part is Json or type(part) is parsers[1] for part in parts[1:])
         others = [part for part in parts[1:] if part is not Json and not isinstance(part, parsers)]
@@ -246,6 +264,9 @@ class _Annotation:
 
     def visit(self, mode: _Mode, value: Any) -> Any:
         if value is None and self._is_optional:
+            if mode is _Mode.CHECK:
+                with suppress(TypeError, AttributeError):  # a limit, or a check that expects an object
+                    _run(self._check, None)
             return None
         if mode is _Mode.BUILT:
             return value if self._has_type(value) else self.visit(_Mode.BARE, value)
@@ -301,9 +322,25 @@ def _limits_decimal(node: shapes.Type) -> bool:
 class _Fields:
     """The rules for the fields of one class."""
 
-    def __init__(self, node: ObjectType) -> None:
-        self._visits = [(field, _visitor(field.type)) for field in node.fields if has_rules(field.type)]
-        self._converted = converted_by_decorators(get_origin(node.cls) or node.cls) if self._visits else set()
+    def __init__(self, node: ObjectType, place: Place, *, is_call: bool = False) -> None:
+        cls = get_origin(node.cls) or node.cls
+        self._converted = converted_by_methods(cls)
+        self._visits: list[tuple[shapes.Field, _Visit]] = []
+        for field in (field for field in node.fields if has_rules(field.type)):
+            own = (
+                place.at(None, f"parameter '{field.name}'")
+                if is_call
+                else place.at(cls, f"field '{field.name}'")
+            )
+            self._visits.append((field, _visitor(field.type, own)))
+            if self._converted & {field.name, EVERYTHING}:
+                own.warn()
+        self.check_methods: Step | None = None
+        """Runs the class's `field_validator` and `model_validator` methods that only check."""
+        if validator_methods(cls):
+            converted = [field.name for field in node.fields if _may_convert(field.type)]
+            schema = schema_of_methods(cls, node.fields, converted)
+            self.check_methods = output_validator(schema, {}, place.at(cls, "a validator"))
 
     def visit(self, mode: _Mode, value: Any) -> Any:
         """Visit the fields of an object or dict. Return a copy if any has changed."""
@@ -330,6 +367,39 @@ class _Fields:
         return value
 
 
+def _may_convert(node: shapes.Type) -> bool:
+    """Return whether a type has a converter outside its objects."""
+    if isinstance(node, Validated) and _Annotation(node, _unchanged, Place()).has_converter():
+        return True
+    return not isinstance(node, OBJECT_TYPES) and any(map(_may_convert, children(node)))
+
+
+def _opaque_objects(node: shapes.Type) -> Iterator[shapes.Type]:
+    """Yield the outermost structs and attrs classes with rules. pydantic does not look inside these classes."""
+    for child in filter(has_rules, children(node)):
+        if isinstance(child, shapes.StructType) or hasattr(getattr(child, "cls", None), "__attrs_attrs__"):
+            yield child
+        else:
+            yield from _opaque_objects(child)
+
+
+def _check_opaque(visits: Mapping[type, _Visit], check: Step, value: Any) -> Any:
+    """Check an instance of pydantic's class, after the objects of `_opaque_objects` in it."""
+
+    def search(mode: _Mode, part: Any) -> None:
+        if visit := visits.get(type(part)):
+            visit(mode, part)
+        elif isinstance(part, dict | list | tuple | set | frozenset):
+            for item in part.items() if isinstance(part, dict) else part:
+                search(mode, item)
+        else:
+            for name in field_names(type(part)) or ():
+                _at(name, search, mode, getattr(part, name, None))
+
+    search(_Mode.CHECK, value)
+    return check(value)
+
+
 def _at(place: str | int, visit: _Visit, mode: _Mode, value: Any) -> Any:
     try:
         return visit(mode, value)
@@ -353,7 +423,10 @@ def _in_object(node: ObjectType, fields: _Fields, mode: _Mode, value: Any) -> An
         mode = _Mode.BARE if isinstance(value, dict) else _Mode.BUILT
     elif mode is _Mode.FOR_PYDANTIC and isinstance(node, shapes.DataclassType | shapes.StructType):
         mode = _Mode.JSON
-    return fields.visit(_Mode.CHECK if mode in _CHECKS else mode, value)
+    value = fields.visit(_Mode.CHECK if mode in _CHECKS else mode, value)
+    if fields.check_methods and mode in _CHECKS:
+        run_validator(fields.check_methods, value)
+    return value
 
 
 def _in_union(union: UnionCodec, visits: list[_Visit], mode: _Mode, value: Any) -> Any:

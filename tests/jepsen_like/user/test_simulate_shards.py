@@ -8,7 +8,16 @@ import pytest
 from pydantic import AfterValidator, Field
 
 from jepsen_like import SimulationFailed, simulate
-from raftlog import ANY_SHARD, Context, InvalidArgument, Machine, MachineError, command, query
+from raftlog import (
+    ANY_SHARD,
+    Context,
+    ConverterWarning,
+    InvalidArgument,
+    Machine,
+    MachineError,
+    command,
+    query,
+)
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import shard_of_key
 from statemachines.counter import Counter
@@ -148,15 +157,17 @@ def test_a_call_that_fits_any_shard_runs() -> None:
     simulate(Batches, workload, **BRIEF)
 
 
-class Guests(Machine):
-    names: tuple[str, ...] = ()
+with pytest.warns(ConverterWarning, match="parameter 'name' of Guests.greet"):
 
-    @command(shard_by="name")
-    def greet(
-        self, name: Annotated[str, Field(max_length=3), AfterValidator(lambda name: name + "~")]
-    ) -> int:
-        self.names = (name,)
-        return len(name)  # the generator would reuse a returned name as raw input
+    class Guests(Machine):
+        names: tuple[str, ...] = ()
+
+        @command(shard_by="name")
+        def greet(
+            self, name: Annotated[str, Field(max_length=3), AfterValidator(lambda name: name + "~")]
+        ) -> int:
+            self.names = (name,)
+            return len(name)  # the generator would reuse a returned name as raw input
 
 
 @pytest.mark.medium

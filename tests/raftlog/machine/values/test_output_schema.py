@@ -33,6 +33,8 @@ from raftlog.server.console.machine_page import _arguments, forms_of
 from raftlog.server.console.page import ConsolePage
 from tests.raftlog.machine.values.test_codec import Types, machine_for, snapshot
 
+pytestmark = pytest.mark.filterwarnings("ignore::raftlog.ConverterWarning")
+
 
 def to_cents(euros):
     if Decimal(euros) > 100:
