@@ -27,6 +27,8 @@ class Reply(NamedTuple):
     value: Any = None
     """The result as a JSON value; for a declared error, its `type` and `fields`."""
     reason: str = ""
+    applied: str = "no"
+    """Whether a command without a value took effect: `no`, `yes` or `unknown`."""
 
 
 async def list_methods(
@@ -126,15 +128,21 @@ async def _send(dialer: GrpcDialer, address: str, request: bytes, timeout: float
             return Reply("failed", reason=error.details)
         if is_query or error.code is grpc.StatusCode.FAILED_PRECONDITION:
             return Reply("unreachable", reason=f"{address}: {error.details}")
-        return Reply("unknown", reason=f"{address}: {error.details}; the command may have been applied")
+        return Reply(
+            "unknown",
+            reason=f"{address}: {error.details}; the command may have been applied",
+            applied="unknown",
+        )
     match reply.outcome:
         case pb.OUTCOME_OK:
             return Reply("ok", json.loads(reply.result_json))
         case pb.OUTCOME_ERROR:
             return Reply("error", json.loads(reply.result_json), f"the machine refused: {reply.reason}")
+        case pb.OUTCOME_FAULT if is_query:
+            return Reply("failed", reason=reply.reason)
         case pb.OUTCOME_FAULT:
-            return Reply("failed" if is_query else "fault", reason=reply.reason)
+            return Reply("fault", reason=reply.reason, applied=reply.applied or "unknown")
         case pb.OUTCOME_FAILED:
             return Reply("unreachable" if reply.may_retry else "failed", reason=reply.reason)
         case _:
-            return Reply("unknown", reason=reply.reason)
+            return Reply("unknown", reason=reply.reason, applied="unknown")

@@ -4,6 +4,7 @@ import msgspec
 
 from raftlog.machine.idempotency import KEY_REUSED
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.rollback import NOTHING_CHANGED, UNEXPLAINED_FAULT
 from raftlog.machine.typed_machine import INVALID_ARGUMENT
 from raftlog.util.picklable_error import Portable
 
@@ -63,6 +64,11 @@ class MachineFault(CallError):
     Either the state machine raised an undeclared exception on every replica, or the result is too large to send.
     The message says which. The call's changes remain, unless it raised in an atomic class or an `SqlMachine`.
     """
+
+    @property
+    def rolled_back(self) -> bool:
+        """Whether the node has confirmed that the command changed nothing. Nodes before 0.6.0 do not confirm that."""
+        return self.refusal.reason.endswith(NOTHING_CHANGED)
 
 
 class BadCommand(CallFailed):
@@ -147,7 +153,7 @@ def call_error(method: str, result: Result) -> CallError:
         case Kind.OK | Kind.ERROR:
             raise AssertionError(f"{method}: a result of kind {result.kind.name} is an answer, not a refusal")
         case Kind.FAULT:
-            default_refusal = Refusal("the machine broke while running it; the nodes' logs say how")
+            default_refusal = Refusal(UNEXPLAINED_FAULT)
             return MachineFault(method, _read_refusal(result) if result.body else default_refusal)
         case Kind.BAD_COMMAND | Kind.FAILED if _read_refusal(result).reason.startswith(INVALID_ARGUMENT):
             return InvalidArgument(method, _read_refusal(result))

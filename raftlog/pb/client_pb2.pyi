@@ -497,6 +497,7 @@ class CallReply(_message.Message):
     INDEX_FIELD_NUMBER: _builtins.int
     METHODS_FIELD_NUMBER: _builtins.int
     MAY_RETRY_FIELD_NUMBER: _builtins.int
+    APPLIED_FIELD_NUMBER: _builtins.int
     outcome: Global___Outcome.ValueType
     result_json: _builtins.str
     body: _builtins.bytes
@@ -506,6 +507,8 @@ class CallReply(_message.Message):
     """the result reflects no later entry; an "at-least" query at this index sees the result"""
     may_retry: _builtins.bool
     """with OUTCOME_FAILED: the same request may succeed later, or at another node"""
+    applied: _builtins.str
+    """with OUTCOME_FAULT: whether a command took effect: no, yes or unknown; empty before 0.6.0"""
     @_builtins.property
     def methods(self) -> _containers.RepeatedCompositeFieldContainer[Global___MethodInfo]:
         """with `list_methods`"""
@@ -520,10 +523,11 @@ class CallReply(_message.Message):
         index: _builtins.int = ...,
         methods: _abc.Iterable[Global___MethodInfo] | None = ...,
         may_retry: _builtins.bool = ...,
+        applied: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "index", b"index", "may_retry", b"may_retry", "methods", b"methods", "outcome", b"outcome", "reason", b"reason", "result_json", b"result_json"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "body", b"body", "index", b"index", "may_retry", b"may_retry", "methods", b"methods", "outcome", b"outcome", "reason", b"reason", "result_json", b"result_json"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -25,6 +25,7 @@ from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import CommandMethod
 from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.saving.database_file import DatabaseView, is_disk_full
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import AnswerBeside, Context, StateMachine
@@ -118,6 +119,8 @@ class SqlMachine(Machine):
     _DRY_RUN_PREFIX: ClassVar[bytes] = b"\xc1"
     """Turns a command into the query for its dry run. No MessagePack value begins with this byte."""
 
+    _raftlog_rolls_back: ClassVar[bool] = True
+
     _folder: Path | None = None
     _database: Database | None = None
     _leader_view: LeaderView | None = None
@@ -176,6 +179,13 @@ class SqlMachine(Machine):
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command atomically, rolling it back if it raises or returns an error."""
+        try:
+            return self._apply_in_transaction(command, context)
+        except BaseException as error:
+            mark_rolled_back(error)
+            raise
+
+    def _apply_in_transaction(self, command: bytes, context: Context) -> Result:
         self.db._space.release(command)
         try:
             run = functools.partial(super().apply, command)

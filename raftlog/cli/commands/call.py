@@ -129,8 +129,7 @@ def command(
 
 
 def _failure(reply: Reply) -> CommandFailed:
-    applied = {"unknown": "unknown", "fault": "yes"}.get(reply.outcome, "no")
-    details = {**(reply.value or {}), "applied": applied}
+    details = {**(reply.value or {}), "applied": reply.applied}
     flag = " with --all-shards" if reply.reason.endswith("or ask all shards") else ""
     return CommandFailed(
         reply.reason + flag, _EXIT_CODES.get(reply.outcome, Exit.FAILED), partial_results=details

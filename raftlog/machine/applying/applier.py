@@ -279,6 +279,11 @@ class Applier:
         return self._has_own_state
 
     @property
+    def rolled_back(self) -> Sequence[int]:
+        """The ordinals of the last entry's commands whose result is a FAULT that has changed nothing."""
+        return self._runner.rolled_back
+
+    @property
     def emitted(self) -> Sequence[Emitted]:
         """The events of the last entry, in order: equal on all replicas."""
         outlet = self._runner.event_buffer
@@ -472,7 +477,7 @@ class Applier:
         runner.skips = (
             [skip.ordinal for skip in self.skipped if skip.entry == entry.id] if self.skipped else ()
         )
-        runner.results = []
+        runner.results, runner.rolled_back = [], ()
         if runner.timer_changes:
             runner.timer_changes = []
         if runner.event_buffer.size:

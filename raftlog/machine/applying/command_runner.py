@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.core.versions import JUDGES_FINAL_STATE, KNOWS_CALLERS, SPLITS_SHARDS
+from raftlog.core.versions import JUDGES_FINAL_STATE, KNOWS_CALLERS, REMEMBERS_ROLLBACKS, SPLITS_SHARDS
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.default_dicts import DefaultDicts
 from raftlog.machine.applying.faults import (
@@ -23,7 +23,7 @@ from raftlog.machine.applying.faults import (
     stops_applying,
 )
 from raftlog.machine.applying.mistyped_fields import MistypedFields
-from raftlog.machine.division import is_atomic
+from raftlog.machine.division import unwrapped_class
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
@@ -39,6 +39,7 @@ from raftlog.machine.protocols import (
     SharesFiles,
 )
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
 from raftlog.machine.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.state_machine import (
@@ -136,6 +137,8 @@ class CommandRunner:
         """The ordinals of the current entry's commands that operators have voted to skip."""
         self.undo: Undo | None = None
         self.results: list[Result] = []
+        self.rolled_back: tuple[int, ...] = ()
+        """The ordinals of the current entry's commands whose FAULT has changed nothing, retries included."""
         self.timer_changes: list[TimerChange] = []
         """The current entry's timer changes that have been applied to the timer table."""
         self.may_have_diverged = False
@@ -213,6 +216,9 @@ class CommandRunner:
             # Store only the results of the commands that ran: the deadline may have cut the batch short.
             if session is not None:
                 self.sessions.store_new_answers(session, commands, results, start)
+        # Only sessions and callers see the mark: a class that becomes atomic must still reproduce its old digests.
+        for ordinal in self.rolled_back:
+            results[ordinal] = FAULT
         if self.context.timer_changes:
             self._apply_timer_changes()
         return len(results) == count
@@ -281,6 +287,8 @@ class CommandRunner:
             admitted = self.sessions.admit(command, index) if command.client_id else None
         # The command is a retry or its session is gone, so the session table supplies the result.
         if type(admitted) is Result:
+            if admitted == ROLLED_BACK:
+                self.rolled_back += (ordinal,)
             results.append(admitted)
             return
         try:
@@ -433,13 +441,18 @@ class CommandRunner:
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error
         self.may_have_diverged |= may_be_local(error)
-        rolled_back = is_atomic(type(self.machine))
+        rolled_back = command.machine == MACHINE and is_rolled_back(
+            unwrapped_class(type(self.machine)), error
+        )
         self._on_fault(
             FaultReport(
                 self.context.index, ordinal, self.method_of(command), error, is_rolled_back=rolled_back
             )
         )
-        return FAULT
+        if not rolled_back:
+            return FAULT
+        self.rolled_back += (ordinal,)
+        return ROLLED_BACK if self.context.level >= REMEMBERS_ROLLBACKS else FAULT
 
     def stop(self, command: Command, ordinal: int, error: BaseException) -> ApplyStopped:
         """Mark the state as unusable because of `error`, and return the exception to raise."""

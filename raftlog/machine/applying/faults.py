@@ -16,6 +16,7 @@ from raftlog.core.versions import ANSWERS_INTERRUPTS
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.rollback import NOTHING_CHANGED
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
@@ -140,11 +141,12 @@ class FaultReport:
     timer: str = ""
     """A description of the timer that ran the command; empty if no timer did."""
     is_rolled_back: bool = False
-    """Whether the command of a caller has changed nothing, because its class is atomic."""
+    """Whether the command of a caller has changed nothing, because its transaction was rolled back."""
 
     def as_reply(self) -> Result:
         """Return a result FAULT that names the exception and its line, for the callers of a development cluster."""
-        return refusal(Kind.FAULT, f"it raised {describe_with_line(self.cause)}")
+        effect = NOTHING_CHANGED if self.is_rolled_back else ""
+        return refusal(Kind.FAULT, f"it raised {describe_with_line(self.cause)}{effect}")
 
 
 class Running(NamedTuple):

@@ -35,6 +35,7 @@ from raftlog.machine.event import Emitted, EmittedTooMuch, Position
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.rollback import NOTHING_CHANGED, ROLLED_BACK
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import Runner
@@ -573,7 +574,7 @@ class ApplyQueue:
                     Applied(
                         entry,
                         results,
-                        self.reports.results_for_callers(entry.index, results),
+                        self.reports.results_for_callers(entry.index, results, applier.rolled_back),
                         applier.digest,
                         applier.may_have_diverged,
                         applier.emitted,
@@ -728,8 +729,8 @@ class CommandReports:
         if fault.ordinal is None:
             return
         if isinstance(error := fault.cause, EmittedTooMuch):
-            effect = "it has changed nothing" if fault.is_rolled_back else "what it had changed before stands"
-            reason = f"it emitted {error.size:,} bytes of events, and {error}; {effect}"
+            effect = NOTHING_CHANGED if fault.is_rolled_back else "; what it had changed before stands"
+            reason = f"it emitted {error.size:,} bytes of events, and {error}{effect}"
             self._explained.append((fault.index, fault.ordinal, refusal(Kind.FAULT, reason)))
         elif self._explains_faults:
             self._explained.append((fault.index, fault.ordinal, fault.as_reply()))
@@ -738,12 +739,16 @@ class CommandReports:
         """Drop the exceptions of the entries up to the index `applied`."""
         self.faults = {place: cause for place, cause in self.faults.items() if place[0] > applied}
 
-    def results_for_callers(self, index: Index, results: Sequence[Result]) -> Sequence[Result]:
+    def results_for_callers(
+        self, index: Index, results: Sequence[Result], rolled_back: Sequence[int]
+    ) -> Sequence[Result]:
         """Return an entry's results, with the explanations of faults that callers may get."""
-        if not self._explained:
+        if not (self._explained or rolled_back):
             return results
         explained, self._explained = self._explained, []
         replies = list(results)
+        for ordinal in rolled_back:
+            replies[ordinal] = ROLLED_BACK
         for entry_index, ordinal, reply in explained:
             if entry_index == index:
                 replies[ordinal] = reply

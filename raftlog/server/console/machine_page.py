@@ -65,9 +65,11 @@ _QUERY_SECONDS = 15.0
 _ATTACHED_QUERY_SECONDS = 3.0
 """Short, so that a page can still show its other groups."""
 _COMMAND_OUTCOMES = {
-    "failed": "The command was rejected, and nothing was changed. ",
-    "fault": "The command failed. Its changes remain, unless it raised in an atomic class or an SqlMachine. ",
-    "unknown": "The command may or may not have run: check before you repeat it. ",
+    ("failed", "no"): "The command was rejected, and nothing was changed. ",
+    ("fault", "no"): "The command failed, and nothing was changed. ",
+    ("fault", "yes"): "The command failed. Its changes remain. ",
+    ("fault", "unknown"): "The command failed. Its changes may remain. ",
+    ("unknown", "unknown"): "The command may or may not have run: check before you repeat it. ",
 }
 _MAX_QUERIES = 12
 """Max queries that the default view runs."""
@@ -312,13 +314,14 @@ class MachinePages:
             try:
                 await work()
             except MachineError as error:  # explaining it runs the user's code too
-                page.error(f"{_COMMAND_OUTCOMES['failed'] if is_command else ''}{explain(error)}")
+                page.error(f"{_COMMAND_OUTCOMES['failed', 'no'] if is_command else ''}{explain(error)}")
                 page.blocks[-1]["name"] = type(error).__name__
         except CALL_FAILURES as error:
-            if (failure := classify(error)).kind is FailureKind.FORBIDDEN:
+            if (failure := classify(error, machine=machine.kind)).kind is FailureKind.FORBIDDEN:
                 raise HttpRefused.of(failure) from None
             reason = error.refusal.reason if isinstance(error, CallError) else str(error)
-            page.error(f"{_COMMAND_OUTCOMES[failure.outcome] if is_command else ''}{sentence(reason)}")
+            effect = _COMMAND_OUTCOMES[failure.outcome, failure.applied] if is_command else ""
+            page.error(effect + sentence(reason))
         except PastUnavailable as error:
             page.error(sentence(str(error)))
         except HttpRefused:

@@ -164,12 +164,14 @@ def failure_of(
     """Classify one of the `CALL_FAILURES` of a request's call."""
     if isinstance(error, NoShardKey):
         error = NoShardKey(f"{error} with POST {PREFIX}{machine.name}{ALL_SHARDS}{method.name}")
-    return classify(error, is_query=is_query(method), has_key=IDEMPOTENCY_KEY in request.headers)
+    return classify(
+        error, is_query=is_query(method), has_key=IDEMPOTENCY_KEY in request.headers, machine=machine.kind
+    )
 
 
 def value_of(method: Method[..., ..., Any], result: Result) -> Any:
     """Decode a result like `decode_result`, but raise `CallFailure` if the user's classes fail to."""
-    applied: Applied = "no" if is_query(method) else "unknown"
+    applied: Applied = "no" if is_query(method) or result.kind is Kind.ERROR else "unknown"
     with user_code(
         FailureKind.FAULT, "its result cannot be decoded", applied, passes=(MachineError, CallError)
     ):

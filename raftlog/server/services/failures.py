@@ -15,8 +15,10 @@ from raftlog.machine.call_errors import (
     CallUnknown,
     IdempotencyKeyReused,
     InvalidArgument,
+    MachineFault,
 )
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.rollback import UNEXPLAINED_FAULT, rolls_back
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import partial_command_reason
@@ -73,8 +75,13 @@ CALL_FAILURES = (CallFailure, CallError, NoSuchMachine, NotShardable)
 """The exceptions that `classify` knows."""
 
 
-def classify(error: Exception, *, is_query: bool = False, has_key: bool = False) -> CallFailure:
-    """Return the failure that one of the `CALL_FAILURES` stands for. `has_key` refers to an idempotency key."""
+def classify(
+    error: Exception, *, is_query: bool = False, has_key: bool = False, machine: type = object
+) -> CallFailure:
+    """Return the failure that one of the `CALL_FAILURES` stands for.
+
+    `has_key` refers to an idempotency key, and `machine` is the class that was called.
+    """
     match error:
         case CallFailure():
             return error
@@ -104,6 +111,11 @@ def classify(error: Exception, *, is_query: bool = False, has_key: bool = False)
             return CallFailure(FailureKind.RESULT_GONE, reason, "unknown")
         case CallUnknown():
             return CallFailure(FailureKind.UNKNOWN, str(error), "unknown")
+        case MachineFault() if is_query or error.rolled_back:
+            return CallFailure(FailureKind.FAULT, str(error))
+        case MachineFault() if rolls_back(machine) and error.refusal.reason == UNEXPLAINED_FAULT:
+            # An earlier release has produced the result, or an earlier version of the class.
+            return CallFailure(FailureKind.FAULT, str(error), "unknown")
         case _:
             return CallFailure(FailureKind.FAULT, str(error), "no" if is_query else "yes")
 

@@ -51,6 +51,7 @@ from raftlog.util.event_loop import thread_if_large
 from raftlog.util.picklable_error import Portable
 
 _OUTCOMES = {"failed": pb.OUTCOME_FAILED, "unknown": pb.OUTCOME_UNKNOWN, "fault": pb.OUTCOME_FAULT}
+_WITHOUT_EFFECT = (pb.OUTCOME_FAILED, pb.OUTCOME_ERROR)
 
 
 class Code(Enum):
@@ -90,10 +91,10 @@ async def answer_call(
         return (await _answer(dispatcher, first, message, permit, client)).SerializeToString()
     except CALL_FAILURES as error:
         # Keep no reference to the error: its traceback leads back to this frame, which holds the request.
-        kind, reason = classify(error).kind, str(classify(error))
+        kind, reason, applied = classify(error).kind, str(classify(error)), classify(error).applied
     match kind:
         case FailureKind.FAULT:
-            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=reason).SerializeToString()
+            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=reason, applied=applied).SerializeToString()
         case FailureKind.FORBIDDEN:
             code = Code.PERMISSION_DENIED
         case FailureKind.UNAVAILABLE:
@@ -142,7 +143,7 @@ async def _answer(
         key=call.idempotency_key,
         session=(message.client_id, message.sequence, answered_below),
     )
-    render, index = partial(_reply, method, message.HasField("json")), 0
+    render, index = partial(_reply, method, message.HasField("json"), machine=machine.kind, query=query), 0
     if call.all_shards:
         results = [response.result for response in await dispatcher.run_in_all_shards(request)]
         size = sum(len(result.body) for result in results)
@@ -266,7 +267,10 @@ def _level(request: pb.CallRequest) -> Level:
 def _reply_of_all(replies: Sequence[pb.CallReply], *, query: bool) -> pb.CallReply:
     """Return the list of all shards' results, or the first failure. A partly applied command is `OUTCOME_UNKNOWN`."""
     failures: dict[int, tuple[str, Applied]] = {
-        shard: (reply.reason, "no" if reply.outcome in (pb.OUTCOME_FAILED, pb.OUTCOME_ERROR) else "unknown")
+        shard: (
+            reply.reason,
+            "no" if reply.outcome in _WITHOUT_EFFECT or reply.applied == "no" else "unknown",
+        )
         for shard, reply in enumerate(replies)
         if reply.outcome != pb.OUTCOME_OK
     }
@@ -280,12 +284,16 @@ def _reply_of_all(replies: Sequence[pb.CallReply], *, query: bool) -> pb.CallRep
     return first
 
 
-def _reply(method: Method[..., ..., Any] | None, in_json_form: bool, result: Result) -> pb.CallReply:
+def _reply(
+    method: Method[..., ..., Any] | None, in_json_form: bool, result: Result, *, machine: type, query: bool
+) -> pb.CallReply:
     if result.kind not in (Kind.OK, Kind.ERROR):
         error = call_error("" if method is None else method.call.where, result)
         leader = f" (ask {error.refusal.leader})" if error.refusal.leader else ""
+        classified = classify(error, is_query=query, machine=machine)
         return pb.CallReply(
-            outcome=_OUTCOMES[classify(error).outcome],
+            outcome=_OUTCOMES[classified.outcome],
+            applied=classified.applied if result.kind is Kind.FAULT else "",
             reason=f"{error.refusal.reason if method is None else error}{leader}",
             may_retry=result.kind is Kind.FAILED and result != NO_KEYS_YET,
         )
@@ -301,10 +309,11 @@ def _reply(method: Method[..., ..., Any] | None, in_json_form: bool, result: Res
         with user_code(FailureKind.FAULT, f"the result of {method.name} cannot be shown as JSON"):
             return pb.CallReply(outcome=outcome, result_json=result_json(method, result), body=result.body)
     except CallFailure as failure:
+        applied = "yes" if result.kind is Kind.OK and not query else "no"
         if in_json_form:
-            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=str(failure))
+            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=str(failure), applied=applied)
         outcome = pb.OUTCOME_FAULT if result.kind is Kind.OK else outcome
-        return pb.CallReply(outcome=outcome, reason=str(failure), body=result.body)
+        return pb.CallReply(outcome=outcome, reason=str(failure), body=result.body, applied=applied)
 
 
 def _json_reply(method: Method[..., ..., Any], result: Result) -> pb.CallReply:
