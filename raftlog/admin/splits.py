@@ -62,7 +62,25 @@ class SplitPlan:
     def warnings(self) -> list[str]:
         """What would fail or change its meaning, according to the dry run. `usage.findings` has the trial's."""
         warnings = (warning for parent in self.parents for warning in parent.warnings)
-        return list(dict.fromkeys((*warnings, *self.usage.features, *self._costs())))
+        return list(dict.fromkeys((*self.failed, *warnings, *self.usage.features, *self._costs())))
+
+    @property
+    def failed(self) -> list[str]:
+        """The commands that raised on the copies, and of which no call succeeded there or in a trial.
+
+        With any of these, the dry run has not passed. That does not forbid the split, because a correct command may
+        fail when it is repeated.
+        """
+        return [text for method, text in self._faults.items() if method in self._unseen]
+
+    @property
+    def _faults(self) -> dict[str, str]:
+        return {text.partition(" ")[0]: text for parent in self.parents for text in parent.faults}
+
+    @property
+    def _unseen(self) -> set[str]:
+        unseen = set.intersection(*(set(parent.unseen) for parent in self.parents))
+        return unseen.difference(*(trial.seen for trial in self.usage.trials))
 
     def _costs(self) -> Iterator[str]:
         if (tolerance := self.tolerance) and tolerance.after < tolerance.before:
@@ -85,10 +103,12 @@ class SplitPlan:
 
     def _gaps(self) -> Iterator[str]:
         trials = self.usage.trials
-        unseen = set.intersection(*(set(parent.unseen) for parent in self.parents))
-        if names := sorted(unseen.difference(*(trial.seen for trial in trials))):
-            yield f"real calls of {', '.join(names)}, because there were none recently"
+        if names := sorted(self._unseen):
+            yield f"real calls of {', '.join(names)}, because there were none recently, or none succeeded on a copy"
         if not trials:
+            yield from (
+                f"some calls, because {text}" for text in self._faults.values() if text not in self.failed
+            )
             if names := sorted({name for parent in self.parents for name in parent.sampled}):
                 yield f"whether every call of {', '.join(names)} fits one shard"
             yield "all but a sample of the calls, and reads from before a node's restart: --trial checks live calls"

@@ -133,7 +133,8 @@ class DividedParent(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     unseen: tuple[str, ...] = ()
     sampled: tuple[str, ...] = ()
-    """`DivisionReport` explains these two lists of methods."""
+    faults: tuple[str, ...] = ()
+    """`DivisionReport` explains these three lists."""
 
 
 class TrialRecord(msgspec.Struct, kw_only=True):

@@ -17,7 +17,7 @@ from raftlog.admin.backup.format import LATER_FORMAT, BackupRefused
 from raftlog.admin.backup.reader import BackupContents, BackupReader, check_backup
 from raftlog.admin.backup.restore import machine_of
 from raftlog.admin.backup.writer import BackupWriter, CannotWrite, scratch_folder, write_state
-from raftlog.checks.division import dry_run_division
+from raftlog.checks.division import DivisionReport, dry_run_division
 from raftlog.core.group_list import MAX_PLACED_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership, MembershipAt
@@ -36,12 +36,15 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, StreamReader, with_head
 from raftlog.machine.seal import Seal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
+from raftlog.machine.split_risks import CLIENTS_NEED_KEYS
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.splitting import steps
 from raftlog.node.splitting.driver import why_not_multiple
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.upgrade.moved_keys import example_routes
 from raftlog.util.text import describe_error
+
+_REAL_CALLS = "To check real calls instead, restore without --shards, and use `raftlog machine split`"
 
 
 async def multiply_shards(
@@ -54,6 +57,8 @@ async def multiply_shards(
     first_name: str = "",
     nodes: int = 0,
     on_warning: Callable[[str], None] = lambda text: None,
+    is_confirmed: bool = False,
+    is_dry_run: bool = False,
 ) -> BackupContents:
     """Write a copy of a backup in which some state machines have more shards, and return the copy's contents.
 
@@ -65,6 +70,8 @@ async def multiply_shards(
         nodes: the voters of the new cluster; by default as many as in the backup. The shards of a state machine
             that was not placed get the replicas that tolerate as many failures.
         on_warning: receives the warnings of each parent's dry run, and what that could not check.
+        is_confirmed: only warn of what generated commands show, because real callers may never send them.
+        is_dry_run: also raise if no generated call of a command succeeds, which leaves that command unchecked.
 
     Raises:
         BackupRefused: a state machine cannot be split.
@@ -73,6 +80,22 @@ async def multiply_shards(
     Example:
         await multiply_shards(old, check_backup(old), new, {"carts": 12}, classes={"carts": Carts})
     """
+
+    def review(name: str, report: DivisionReport) -> None:
+        if report.problem:
+            raise NotDivisible(f"{report.problem}. {_REAL_CALLS}")
+        doubts = (*report.suspicions, *(report.failed if is_dry_run else ()))
+        if doubts and not is_confirmed:
+            raise NotDivisible(
+                f"{doubts[0]}. The calls were generated: if yours differ, add --yes. {_REAL_CALLS}"
+            )
+        for warning in (*report.suspicions, *report.failed, *report.warnings):
+            on_warning(warning)
+        on_warning(
+            f"a backup has no calls, so the callers of {name} were not checked: see `raftlog docs splitting`. "
+            f"{CLIENTS_NEED_KEYS}"
+        )
+
     first_name = contents.listed.first_name or first_name or default_name(machine_of(contents))
     listed = replace(contents.listed, first_name=first_name)
     voters = nodes or _count_voters(file)
@@ -94,7 +117,7 @@ async def multiply_shards(
         children: dict[GroupId, tuple[SnapshotMeta, ChildState, Workspace]] = {}
         for name in sorted(shards):
             while (split := running_split(listed.splits, name)) and split.next_parent is not None:
-                listed = _divide_next(file, listed, split, classes[name], folder, children, on_warning)
+                listed = _divide_next(file, listed, split, classes[name], folder, children, review)
             assert split is not None, f"the split of {name} has begun"
             finished = replace(split, finished_at=max(contents.header.taken_at, 1))
             listed = steps.remove_parents(steps.finish(listed, split, finished.finished_at), finished)
@@ -202,7 +225,7 @@ def _divide_next(
     machine: type[StateMachine],
     folder: Path,
     children: dict[GroupId, tuple[SnapshotMeta, ChildState, Workspace]],
-    on_warning: Callable[[str], None],
+    review: Callable[[str, DivisionReport], None],
 ) -> GroupList:
     """Write the next parent's children to `folder`, add them to `children`, and list them."""
     parent = split.parents[len(split.seals)]
@@ -216,7 +239,7 @@ def _divide_next(
         )
     attempt = Attempt(listed.changes + 1, Membership.of_voters(old.members))
     applier = Applier(machine, group=parent, folder=workspace.folder)
-    for child in _divide(listed.name_of(parent), applier, pieces, split, workspace, on_warning):
+    for child in _divide(listed.name_of(parent), applier, pieces, split, workspace, review):
         head = StreamReader(child.pieces).head()
         membership = attempt.first_membership(head.versions or old.versions, old.restored_at)
         children[child.group] = (
@@ -242,7 +265,7 @@ def _divide(
     pieces: Collection[bytes],
     split: Split,
     workspace: Workspace,
-    on_warning: Callable[[str], None],
+    review: Callable[[str, DivisionReport], None],
 ) -> Iterator[ChildState]:
     try:
         # The restored nodes check only the children, which this class has written.
@@ -253,16 +276,7 @@ def _divide(
         with closing(Workspace(parent.class_versions.make, workspace.folder)) as trial:
             copy = trial.restore(parent.group, pieces)
             report = dry_run_division(copy, children, split.shards, None, workspace=trial)
-        if report.problem:
-            raise NotDivisible(
-                f"{report.problem}. To check real calls instead, restore without --shards, "
-                "and use `raftlog machine split`"
-            )
-        for warning in report.warnings:
-            on_warning(warning)
-        on_warning(
-            f"a backup has no calls, so the callers of {split.name} were not checked: see `raftlog docs splitting`"
-        )
+        review(split.name, report)
         yield from Division(children, split.shards).of_snapshot(parent, pieces, workspace)
     except StateLost as loss:
         raise BackupRefused(

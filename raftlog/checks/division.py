@@ -6,7 +6,8 @@ Three kinds of evidence show a wrong division:
 - A shard still has the data of other shards' keys.
 - A recent command, repeated in its shard, stores a `ByKey` entry that belongs to another shard.
 
-Whatever else recent or generated calls show in `ShadowShards` is a warning, because it may be intended.
+Whatever else recent or generated calls show in `ShadowShards` is a warning, because it may be intended. A call that
+raises is no evidence either way, and is reported as such.
 """
 
 from collections import Counter
@@ -20,6 +21,7 @@ from uuid import UUID
 
 import msgspec
 
+from raftlog.checks.call_coverage import CallCoverage
 from raftlog.checks.command_log import CommandLog, entry_for
 from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, StepLimitReached
 from raftlog.checks.formatting import call_text, short_repr
@@ -102,6 +104,12 @@ class DivisionReport(msgspec.Struct, frozen=True):
     """The user's methods of which no real call was checked."""
     sampled: tuple[str, ...] = ()
     """The methods in use whose checked calls fit one shard, although other calls may not."""
+    faults: tuple[str, ...] = ()
+    """A sentence for each keyed command that raised an undeclared exception, beginning with the method's name."""
+    failed: tuple[str, ...] = ()
+    """The `faults` of the methods of which no call has succeeded. With any of these, the dry run has not passed."""
+    suspicions: tuple[str, ...] = ()
+    """The misplaced entries that generated commands have stored. Real callers may never send such commands."""
 
 
 def dry_run_division(
@@ -216,6 +224,9 @@ class _DryRun:
         self._used: dict[Call, None] = {}
         self._stand_ins: list[tuple[int, bytes]] = []
         """Generated commands with their shards, which only serve to find misplaced entries."""
+        self._suspicions: dict[str, str] = {}
+        self._coverage = CallCoverage()
+        """The outcomes of the real calls, or of the generated calls if there is no log."""
 
     def run(
         self, recent: Sequence[bytes] | None, queries: Sequence[bytes] = (), samples: Sequence[bytes] = ()
@@ -243,7 +254,7 @@ class _DryRun:
                 states |= {child.group: child for child in division.of_copy(copy, part, workspace)}
                 seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
-            unseen = self._try_calls(pieces, states, [*(recent or ()), *samples])
+            unseen = self._try_calls(pieces, states, [*(recent or ()), *samples], has_log=recent is not None)
         except NotDivisible:
             raise
         except USER_ERRORS as error:
@@ -258,7 +269,24 @@ class _DryRun:
             for call in self._used
             if call.shard_rule and len(call.shard_rule.paths) != 1 and call.where not in self._warnings
         )
-        return DivisionReport(problem, warnings, sizes, seconds, sum(map(len, pieces)), unseen, sampled)
+        faults = {
+            call.where: text
+            for call in own_calls(self._class)
+            if call.shard_rule and call.ids[0] not in self._varying
+            if (text := self._coverage.describe_faults(call, "generated" if recent is None else "recent"))
+        }
+        return DivisionReport(
+            problem,
+            warnings,
+            sizes,
+            seconds,
+            sum(map(len, pieces)),
+            unseen,
+            sampled,
+            faults=tuple(faults.values()),
+            failed=tuple(text for method, text in faults.items() if method not in self._coverage.seen),
+            suspicions=tuple(self._suspicions.values()),
+        )
 
     # -- before the division
 
@@ -359,9 +387,12 @@ class _DryRun:
                     probe.after[shard] = ask(child, probe.body)
                 else:
                     probe.copies += ask(child, probe.body) == probe.before
-            yield from self._find_misplaced(
-                child, shard, [body for own, body in commands or self._stand_ins if own == shard]
-            )
+            bodies = [body for own, body in commands or self._stand_ins if own == shard]
+            for name, text in self._find_misplaced(child, shard, bodies):
+                if commands:
+                    yield text
+                else:
+                    self._suspicions.setdefault(name, text)
             self._workspace.discard(child)
         for probe in probes:
             yield from self._compare(probe)
@@ -369,7 +400,12 @@ class _DryRun:
             yield from self._find_leftovers(probes, [body for _, body in commands])
 
     def _try_calls(
-        self, pieces: Collection[bytes], states: Mapping[GroupId, ChildState], bodies: Sequence[bytes]
+        self,
+        pieces: Collection[bytes],
+        states: Mapping[GroupId, ChildState],
+        bodies: Sequence[bytes],
+        *,
+        has_log: bool,
     ) -> tuple[str, ...]:
         """Run real calls in `ShadowShards`, and generate calls of the other methods. Return those other methods."""
         if not (methods := own_calls(self._class)):
@@ -384,18 +420,20 @@ class _DryRun:
         # A command may do nothing on a state that has seen it before, so start from an empty state too.
         self._workspace.check()
         self._parent.reset()
-        self._run_calls(self._parent, {}, [each[2:] for each in reversed(calls)])
+        self._run_calls(self._parent, {}, [each[2:] for each in reversed(calls)], self._coverage)
         whole = self._workspace.restore(self._parent.group, pieces)
         children = {
             shard: self._workspace.restore(group, states[group].pieces)
             for shard, group in self._children.items()
         }
-        seen = self._run_calls(whole, children, [each[2:] for each in sorted(calls)])
-        unseen = [call for call in methods if call.where not in seen]
+        self._run_calls(whole, children, [each[2:] for each in sorted(calls)], self._coverage)
+        unseen = [call for call in methods if not has_log or call.where not in self._coverage.seen]
         assert isinstance(whole.machine, Machine), "only a `Machine` is divisible"
         if whole.stopped is None and (keyed := [call for call in unseen if call.shard_rule]):
             generated = list(islice(calls_for(whole.machine, keyed, ()), _GENERATED_PER_METHOD * len(keyed)))
-            self._run_calls(whole, {}, generated, " (a generated call)")
+            self._run_calls(
+                whole, {}, generated, CallCoverage() if has_log else self._coverage, " (a generated call)"
+            )
         return tuple(call.where for call in unseen)
 
     def _run_calls(
@@ -403,20 +441,25 @@ class _DryRun:
         whole: Applier,
         children: Mapping[int, Applier],
         calls: Sequence[tuple[Call, bytes]],
+        coverage: CallCoverage,
         note: str = "",
-    ) -> set[str]:
-        """Collect the risks of calls until the time is up, and return the methods that have run."""
+    ) -> None:
+        """Collect the risks and outcomes of calls until the time is up."""
 
         def add_risk(risk: Risk, body: bytes) -> None:
             self.risks.setdefault((risk.subject, risk.kind), risk._replace(text=risk.text + note))
 
-        shadow, apply = ShadowShards(whole, children, self._shards, add_risk), partial(_apply, whole)
+        shadow, apply = (
+            ShadowShards(whole, children, self._shards, add_risk, coverage),
+            partial(_apply, whole),
+        )
         runs = (partial(shadow.query if call.is_query else apply, body) for call, body in calls)
         self._run_until(self._clock() + _NODE_SECONDS, runs)
-        return shadow.seen
 
-    def _find_misplaced(self, child: Applier, shard: int, commands: Sequence[bytes]) -> Iterator[str]:
-        """Repeat a shard's commands, and report the `ByKey` entries that they store under keys of other shards."""
+    def _find_misplaced(
+        self, child: Applier, shard: int, commands: Sequence[bytes]
+    ) -> Iterator[tuple[str, str]]:
+        """Repeat a shard's commands, and yield the attribute and a sentence for each key of another shard they store."""
         names = attributes_marked(self._class, ByKey) if commands else ()
         stored, tables = stored_state(child.machine), table_names(self._class)
         watchers = {
@@ -436,8 +479,11 @@ class _DryRun:
             for key in keys_in(name):
                 if key not in earlier[name] and (own := shard_of_entry(key, self._shards)) != shard:
                     yield (
-                        f"{self._class.__name__}.{name} is marked ByKey, but a command of shard {shard} stores the key "
-                        f"{short_repr(key)} of shard {own} there: key it by the shard key, or divide it in keep_keys"
+                        name,
+                        (
+                            f"{self._class.__name__}.{name} is marked ByKey, but a command of shard {shard} stores the key "
+                            f"{short_repr(key)} of shard {own} there: key it by the shard key, or divide it in keep_keys"
+                        ),
                     )
 
     def _compare(self, probe: _Probe) -> Iterator[str]:

@@ -7,8 +7,10 @@ attribute. That is observed on the undivided state. For state that `keep_keys` d
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
+from raftlog.checks.call_coverage import CallCoverage
 from raftlog.checks.detectors.key_access import KeyAccess, watching_keys
 from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.shard_results import ask, changed_values
@@ -46,6 +48,7 @@ class ShadowShards:
         children: Mapping[int, Applier],
         shards: int,
         on_risk: Callable[[Risk, bytes], None],
+        coverage: CallCoverage | None = None,
     ) -> None:
         """`children` are keyed by their numbers among all `shards`. `on_risk` also receives the encoded call."""
         self.whole = whole
@@ -63,8 +66,7 @@ class ShadowShards:
             if isinstance(timer.key, str)
         }
         """For each named timer, its shard and the index at which it was set."""
-        self.seen: set[str] = set()
-        """The methods that have run."""
+        self.coverage = coverage or CallCoverage()
         whole.intercept_calls(self._run)
         for child in children.values():
             if isinstance(child.machine, ReadsLogClock):
@@ -81,12 +83,14 @@ class ShadowShards:
 
     def query(self, body: bytes) -> None:
         """Check a query."""
-        with suppress(NotShardable):
+        with suppress(MalformedCall):
             call = call_in(self._class, body)
-            self.seen.add(call.where)
-            shard = shard_of(call, body, self._shards)
-            if self._is_checked(call) and (shard is not None or call.merge):
-                self.whole.run_isolated(self._query, call, body, shard)
+            with suppress(NotShardable):  # the entrance reports the call
+                shard = shard_of(call, body, self._shards)
+                if self._is_checked(call) and (shard is not None or call.merge):
+                    self.whole.run_isolated(self._query, call, body, shard)
+                    return
+            self.coverage.seen.add(call.where)
 
     def _query(self, call: Call, body: bytes, shard: int | None) -> None:
         before = _FAULT
@@ -96,6 +100,8 @@ class ShadowShards:
             with suppress(*USER_ERRORS, AnswerBeside, AnswerLater):
                 before = self._machine.query(body)
         remove_added_keys(sizes)
+        if before.kind is Kind.OK:
+            self.coverage.seen.add(call.where)
         risks = [] if shard is None else list(self._access_risks(call, body, shard, access))
         if not risks and before != _FAULT:
             after = [ask(child, body) for child in self._children_for(shard)]
@@ -113,7 +119,7 @@ class ShadowShards:
         body = arguments[0]
         try:
             call = call_in(self._class, body)
-            self.seen.add(call.where)
+            method = partial(self.coverage.apply, call, method)
             shard = shard_of(call, body, self._shards)
         except MalformedCall:
             return method(*arguments)

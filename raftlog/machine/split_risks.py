@@ -53,6 +53,11 @@ EVENT_ORDER: Final = Risk(
     "feature",
     "gets events in order only within each shard, and no longer across all keys",
 )
+CLIENTS_NEED_KEYS: Final = (
+    "Python clients choose the shard with their own copy of the class: a client whose class lacks the shard keys "
+    "(shard_by) will fail, so update all clients first"
+)
+"""A risk that no node can check, because a call does not show its sender's class."""
 
 
 class Finding(msgspec.Struct, kw_only=True):

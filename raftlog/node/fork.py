@@ -5,6 +5,8 @@ Replicas compute state digests in a fork, so that they can keep applying entries
 
 import asyncio
 import gc
+import io
+import logging
 import os
 import signal
 import struct
@@ -15,7 +17,7 @@ from contextlib import suppress
 from typing import NoReturn, Protocol
 
 from raftlog.util.fork_safety import fork_without_clients
-from raftlog.util.process_limits import descriptor_bound
+from raftlog.util.process_limits import descriptor_bound, open_descriptors
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.text import describe_error
 from raftlog.util.worker.process import lower_priority
@@ -24,6 +26,8 @@ _TIMEOUT_SECONDS = 600
 """Seconds after which a child is considered stuck, and is killed."""
 _HEADER = struct.Struct("<?Q")
 """Whether the work succeeded, and the length of its result or error. A child can be killed while it writes."""
+_inherited_streams: list[object] = []
+"""Keeps a child's former standard streams from being finalized, which would need their locks."""
 
 
 class ForkFailed(Exception):
@@ -131,7 +135,25 @@ def _detach_from_parent(target: int, urgent: bool) -> None:
     signal.alarm(_TIMEOUT_SECONDS)
     gc.disable()  # finalizers could need the parent's threads
     # Close first: a child that waits for a processor would keep a dead node's connections open.
-    os.closerange(0, target)
-    os.closerange(target + 1, descriptor_bound())
+    _discard_output(target)
     with suppress(OSError):
         lower_priority(0 if urgent else 19)
+
+
+def _discard_output(target: int) -> None:
+    """Release all inherited descriptors except `target`, so that the user's code can still print and log, to nowhere.
+
+    A closed number would make each write raise, or reach the next file that the child opens. Reading an inherited
+    file still fails, because an empty read could change a result unnoticed.
+    """
+    inherited = {0, 1, 2, *open_descriptors()} - {target}
+    os.closerange(0, target)
+    os.closerange(target + 1, descriptor_bound())
+    null_device = os.open(os.devnull, os.O_WRONLY)
+    for descriptor in inherited - {null_device}:
+        os.dup2(null_device, descriptor)
+    # Another thread may have held the lock of a stream at the fork, and a handler may rotate the parent's files.
+    _inherited_streams.extend((sys.stdin, sys.stdout, sys.stderr))
+    sys.stdin = io.TextIOWrapper(io.BytesIO(), "utf-8")
+    sys.stdout = sys.stderr = open(null_device, "w", encoding="utf-8", errors="replace")  # noqa: SIM115
+    logging.disable(sys.maxsize)

@@ -868,6 +868,7 @@ class DivideParentReply(_message.Message):
     SIZE_FIELD_NUMBER: _builtins.int
     UNSEEN_FIELD_NUMBER: _builtins.int
     SAMPLED_FIELD_NUMBER: _builtins.int
+    FAULTS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     seconds: _builtins.float
     problem: _builtins.str
@@ -892,6 +893,10 @@ class DivideParentReply(_message.Message):
     def sampled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the methods in use whose other calls may span shards"""
 
+    @_builtins.property
+    def faults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """a sentence for each command that raised on the copy, beginning with its name"""
+
     def __init__(
         self,
         *,
@@ -904,10 +909,11 @@ class DivideParentReply(_message.Message):
         size: _builtins.int = ...,
         unseen: _abc.Iterable[_builtins.str] | None = ...,
         sampled: _abc.Iterable[_builtins.str] | None = ...,
+        faults: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "problem", b"problem", "sampled", b"sampled", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "unseen", b"unseen", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults", "name", b"name", "problem", b"problem", "sampled", b"sampled", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "unseen", b"unseen", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

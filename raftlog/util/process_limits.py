@@ -164,7 +164,12 @@ def descriptor_bound() -> int:
     A Python that was built without `close_range` makes a system call for each number, so closing up to the limit of
     open files takes about 0.1 s on a node.
     """
+    return max(listed) + 1 if (listed := open_descriptors()) else min(file_limit(), (1 << 31) - 1)
+
+
+def open_descriptors() -> list[int]:
+    """Return this process's file descriptors, including the one that has listed them; empty if they are unknown."""
     try:
-        return max(int(path.name) for path in _DESCRIPTORS.iterdir()) + 1
+        return [int(path.name) for path in _DESCRIPTORS.iterdir()]
     except OSError:  # the system has no such list, or no descriptor is free for reading it
-        return min(file_limit(), (1 << 31) - 1)
+        return []

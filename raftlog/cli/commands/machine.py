@@ -32,6 +32,7 @@ from raftlog.cli.terminal import print_note, progress, spinner
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.topology import shard_name
 from raftlog.machine.naming import MachineFlag
+from raftlog.machine.split_risks import CLIENTS_NEED_KEYS
 from raftlog.util.text import printable
 from raftlog.util.units import format_duration, format_size
 
@@ -200,7 +201,8 @@ def split(
     parent at a time, whose calls wait meanwhile. The split continues if you stop the command; repeat the command to
     follow the split again. It needs the admin role. See `raftlog docs splitting`.
 
-    Exit code 1: the split was rejected or cancelled; 3: the split has not finished, and the cluster keeps trying.
+    Exit code 1: the split was rejected or cancelled, or --dry-run has not passed; 3: the split has not finished,
+    and the cluster keeps trying.
     """
     if cancel:
         if shards or replicas or dry_run or trial:
@@ -243,12 +245,20 @@ def split(
         "pinned": list(plan.pinned),
         "warnings": plan.warnings,
         "unchecked": plan.unchecked,
+        "failed_commands": plan.failed,
+        "notes": [CLIENTS_NEED_KEYS],
         "trial": _trial_as_json(plan.usage),
     }
     if plan.problem:
         return invocation.report(
             value, *_describe_risks(plan), failed=CommandFailed(f"{plan.problem}; nothing was changed")
         )
+    if dry_run and plan.failed:
+        failed = CommandFailed(
+            f"the dry run has not passed: {plan.failed[0]}. Check live calls with --trial, or split anyway if the "
+            "command only fails when it is repeated; nothing was changed"
+        )
+        return invocation.report(value, *_describe_plan(plan), failed=failed)
     if dry_run:
         return invocation.report(value, *_describe_plan(plan), "dry run: nothing was changed")
     if not invocation.json and plan.split.state != "finished":
@@ -334,7 +344,7 @@ def _describe_risks(plan: SplitPlan) -> Iterator[str]:
     yield from _describe_trial(plan.usage)
     found = tuple(f"{finding.subject} " for finding in plan.usage.findings)
     for warning in plan.warnings:
-        if not warning.removeprefix("a recent call of ").startswith(found):
+        if warning in plan.failed or not warning.removeprefix("a recent call of ").startswith(found):
             yield f"warning: {warning}"
 
 
@@ -363,6 +373,7 @@ def _describe_plan(plan: SplitPlan) -> Iterator[object]:
     yield f"the calls of one parent at a time wait for about {plan.pause_seconds:,.0f} s, and longer on busy nodes"
     if status.first_parent:  # group 0 is never removed
         yield f"events from before the split stay readable for {format_duration(plan.request.keep_parents / 1e6)}"
+    yield CLIENTS_NEED_KEYS
     yield from _describe_risks(plan)
     yield from (f"not checked: {gap}" for gap in plan.unchecked)
 

@@ -7,9 +7,10 @@ import asyncio
 import os
 import re
 import shlex
+import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext
+from contextlib import AsyncExitStack, ExitStack, contextmanager, nullcontext, redirect_stdout
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, TypeAlias
@@ -99,6 +100,9 @@ def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Seq
     help="Split a state machine into N shards, a multiple of its number so far; may be repeated.",
 )
 @click.option(
+    "--yes", is_flag=True, help="With --shards: split even if generated commands store keys of other shards."
+)
+@click.option(
     "--at", type=MOMENT, help='For an archive: a time, "before sql:1234.0", "after ..." or "latest".'
 )
 @without_option
@@ -117,6 +121,7 @@ def command(
     nodes: int | None,
     machine: tuple[str, ...],
     shards: dict[str, int],
+    yes: bool,
     dry_run: bool,
     **archive_options: Any,
 ) -> None:
@@ -154,6 +159,7 @@ def command(
         directory=directory,
         nodes=nodes,
         shards=shards,
+        yes=yes,
         dry_run=dry_run,
     )
     if is_url(source) or Path(source).expanduser().is_dir():
@@ -226,6 +232,7 @@ def _make_nodes(
     directory: Path | None,
     nodes: int | None,
     shards: Mapping[str, int],
+    yes: bool,
     dry_run: bool,
 ) -> _Report:
     """Verify the backup `file`, and restore it to one node (`data_dir`) or to a local cluster (`directory`)."""
@@ -238,7 +245,10 @@ def _make_nodes(
         if shards and (target := data_dir or directory) is not None:
             _require_empty(target)  # before the division, which can take long
             file = stack.enter_context(_scratch_file(target))
-            contents = _multiply_shards(source, contents, file, shards, machine, size)
+            with redirect_stdout(sys.stderr):  # what the user's commands print is no part of the report
+                contents = _multiply_shards(
+                    source, contents, file, shards, machine, size, yes=yes, dry_run=dry_run
+                )
 
         def make(places: Sequence[Path], shares: Sequence[Share]) -> list[DirectoryIdentity]:
             if dry_run:
@@ -324,6 +334,9 @@ def _multiply_shards(
     shards: Mapping[str, int],
     flags: Sequence[str],
     nodes: int,
+    *,
+    yes: bool,
+    dry_run: bool,
 ) -> BackupContents:
     """Write a copy of a backup with more shards, using the classes that the backup and `--machine` name."""
     listed, first = contents.listed, flags[0] if flags else DEFAULT_MACHINE
@@ -348,6 +361,8 @@ def _multiply_shards(
             nodes=nodes,
             first_name=MachineFlag.parse(first).name,
             on_warning=warn_once,
+            is_confirmed=yes,
+            is_dry_run=dry_run,
         )
     )
 

@@ -64,6 +64,7 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
             warnings=report.warnings,
             unseen=report.unseen,
             sampled=report.sampled,
+            faults=report.faults,
         )
 
     def restore(pieces: Collection[bytes], workspace: Workspace) -> Applier:

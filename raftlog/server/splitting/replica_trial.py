@@ -79,6 +79,8 @@ class ReplicaTrial:
         self._check_at: Micros = 0
         self._has_failed = False
         self._checked_to: Index | None = None
+        self._expected: tuple[Index, int] = 0, 0
+        """An index, and the replica's digest after that entry."""
         self._risks = deque[tuple[Risk, str, bool]]()
         """The thread's new risks, each with its client and `Finding.is_replicated`."""
         replica.call_samples.watcher = self
@@ -157,7 +159,7 @@ class ReplicaTrial:
             self._add(risk, client, is_replicated=is_replicated)
         if (shadow := self._shadow) is not None:
             self._checked_to = shadow.whole.applied.index
-            self._record.seen = tuple(sorted(shadow.seen.union(self._record.seen)))
+            self._record.seen = tuple(sorted(shadow.coverage.seen.union(self._record.seen)))
             if shadow.is_outdated or self.replica.is_standby:
                 self._shadow = None
         if self._shadow is None or self.replica.call_samples.watcher is not self:
@@ -244,6 +246,8 @@ class ReplicaTrial:
                 self._shadow.whole.applied.index + 1,
                 min(self.replica.applied, wal.recovered(group).last),
             )
+            if self._expected[0] < first and not self.replica.apply_queue.running:
+                self._expected = self.replica.applier.applied.index, self.replica.applier.digest
             if first <= last:
                 self._entries += await wal.read(group, first, last, max_bytes=_READ_BYTES)
 
@@ -251,6 +255,12 @@ class ReplicaTrial:
         deadline, shadow = self._clock.monotonic() + _SLICE, self._shadow
         while shadow is not None and self._entries and not shadow.is_outdated:
             shadow.whole.apply(self._entries.popleft())
+            # A command that also fails in the replica leaves the digests equal.
+            (index, digest), fault = self._expected, shadow.coverage.last_fault
+            if fault and shadow.whole.applied.index == index and shadow.whole.digest != digest:
+                raise RuntimeError(
+                    f"the copy has other results than the replica, after a command raised {fault}"
+                )
             if self._clock.monotonic() >= deadline:
                 break
         deadline = self._clock.monotonic() + _SLICE
