@@ -4,6 +4,7 @@
 - `upgrade`: `check_upgrade`.
 - `division`: the dry run of a split, which nodes use too.
 - `shadow_shards`, `shard_results`: run calls on a state and on its divided copies, and compare the results.
+- `call_coverage`: which of those calls have failed, and so were not checked.
 - `replicas`: runs one log through all checks.
 - `audit`, `subprocess_replay`: replay a log in this process and in a second one. `simulate` uses both, too.
 - `replay`, `command_log`: build a log, and apply it command by command.

@@ -459,7 +459,7 @@ class _DryRun:
     def _find_misplaced(
         self, child: Applier, shard: int, commands: Sequence[bytes]
     ) -> Iterator[tuple[str, str]]:
-        """Repeat a shard's commands, and yield the attribute and a sentence for each key of another shard they store."""
+        """Repeat a shard's commands, and yield the attribute and a sentence for each misplaced key."""
         names = attributes_marked(self._class, ByKey) if commands else ()
         stored, tables = stored_state(child.machine), table_names(self._class)
         watchers = {
@@ -478,13 +478,11 @@ class _DryRun:
         for name in names:
             for key in keys_in(name):
                 if key not in earlier[name] and (own := shard_of_entry(key, self._shards)) != shard:
-                    yield (
-                        name,
-                        (
-                            f"{self._class.__name__}.{name} is marked ByKey, but a command of shard {shard} stores the key "
-                            f"{short_repr(key)} of shard {own} there: key it by the shard key, or divide it in keep_keys"
-                        ),
+                    text = (
+                        f"{self._class.__name__}.{name} is marked ByKey, but a command of shard {shard} stores the key "
+                        f"{short_repr(key)} of shard {own} there: key it by the shard key, or divide it in keep_keys"
                     )
+                    yield name, text
 
     def _compare(self, probe: _Probe) -> Iterator[str]:
         call, results = probe.call, list(probe.after.values())

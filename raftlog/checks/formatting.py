@@ -7,8 +7,8 @@ import msgspec
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
+from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 
@@ -29,7 +29,7 @@ def call_text(machine: StateMachine, body: bytes) -> str:
     arguments = ""
     if isinstance(machine, Machine):
         try:
-            _, *values = split_call(body)
+            _, *values = masked_call(type(machine), body)
             arguments = f"({', '.join(map(short_repr, values))})"
         except ValueError:
             pass

@@ -18,7 +18,7 @@ from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import GroupId
-from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault
 from raftlog.machine.calls import (
     check_unconverted,
     decode_result,
@@ -275,7 +275,12 @@ class Calls:
         if not errors:
             return [outcome.value for outcome in outcomes if isinstance(outcome, Ok)]
         shard, error = next(iter(errors.items()))
-        changed_nothing = all(isinstance(outcome, CallFailed | MachineError) for outcome in outcomes)
+        changed_nothing = all(
+            outcome.rolled_back
+            if isinstance(outcome, MachineFault)
+            else isinstance(outcome, CallFailed | MachineError)
+            for outcome in outcomes
+        )
         if level is not COMMAND or len(outcomes) == 1 or changed_nothing:
             raise error
         reason = partial_command_reason(len(outcomes) - len(errors), len(outcomes), shard, str(error))

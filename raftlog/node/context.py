@@ -52,6 +52,8 @@ class NodeContext(Protocol):
     """Identifies classes, and runs earlier code. If None, the node names no code, and runs all entries."""
     explains_faults: bool
     """Whether callers get the text and the line of an undeclared exception."""
+    has_access_list: bool
+    """Whether some callers may not read all stored data."""
     started_at: Micros
     """The wall-clock time at which the node was started."""
     digest_budget: DigestBudget
@@ -126,6 +128,7 @@ class GroupContext:
         self.surroundings = node.surroundings
         self.codes = node.codes
         self.explains_faults = node.explains_faults
+        self.has_access_list = node.has_access_list
         self.started_at = node.started_at
         self.count_crossings = node.count_crossings
         self.awaits_deployment = node.awaits_deployment

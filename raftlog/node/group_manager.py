@@ -178,7 +178,8 @@ class GroupManager:
             self._directory = MachineDirectory(
                 (first, *(machine for machine in others if topology[machine.group].is_public)),
                 self.listed.changes,
-                self.listed.splits,
+                # Every client reads the directory, and a problem may quote stored data.
+                tuple(replace(split, problem="") for split in self.listed.splits),
                 tuple(machine for machine in others if not topology[machine.group].is_public),
             )
         return self._directory

@@ -179,6 +179,7 @@ class Node:
         skipped_checks: SkippedChecks | None = None,
         codes: Codes | None = None,
         explains_faults: bool = False,
+        has_access_list: bool = False,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -226,6 +227,7 @@ class Node:
             codes: identifies classes, and runs earlier code. Without it the log names no code, and a changed class
                 replays old commands.
             explains_faults: callers get the text and the line of an undeclared exception.
+            has_access_list: callers get no text that may quote stored data, not even with `explains_faults`.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -253,7 +255,8 @@ class Node:
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
         self.codes = codes
-        self.explains_faults = explains_faults
+        self.explains_faults = explains_faults and not has_access_list
+        self.has_access_list = has_access_list
         self.started_at = clock.wall()
         self.skipped_checks = skipped_checks or SkippedChecks(on_event)
         self.digest_budget = DigestBudget(clock.monotonic())
@@ -921,7 +924,7 @@ class Node:
             reflected=replica.reflected_at(position),
             leader=replica.leader_address or "",
             cluster_id=self._cluster_id,
-            held_up_by=replica.apply_queue.problem or "",
+            held_up_by=replica.for_callers(replica.apply_queue.problem),
             term=replica.raft.state.term,
         )
 

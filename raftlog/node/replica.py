@@ -218,7 +218,7 @@ class Replica:
             group,
             self.raft,
             settings.heartbeat,
-            lambda: self.apply_queue.problem or self._code_obstacle,
+            lambda: self.for_callers(self.apply_queue.problem or self._code_obstacle),
         )
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors)
         self.transfer = TransferTracker(self.raft, node, settings)
@@ -829,6 +829,12 @@ class Replica:
     def is_standby(self) -> bool:
         """Whether the node's code is not in force, so that the replica only votes and stores entries."""
         return self.deployer.standby is not None
+
+    def for_callers(self, problem: str | None) -> str:
+        """Return why the replica cannot apply entries, as any caller may read it. A problem may quote stored data."""
+        if problem and self.context.has_access_list:
+            return "it cannot apply entries at the moment (`raftlog status` shows an administrator why)"
+        return problem or ""
 
     @property
     def _code_obstacle(self) -> str | None:

@@ -20,6 +20,8 @@ from raftlog.core.ids import GroupId, NodeId
 from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.protocols import WithholdsEvents
 from raftlog.server.access import AccessRole
+from raftlog.server.access.redaction import may_see_arguments, visible_status
+from raftlog.server.access.roles import CLUSTER, Rights
 from raftlog.server.address import Address
 from raftlog.server.admin_service import Administration
 from raftlog.server.console.cluster_page import ENTRIES_SHOWN, ClusterPage
@@ -37,7 +39,7 @@ from raftlog.server.http.front_end import FrontEndRoutes
 from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
-from raftlog.server.http.routing import HttpMachines, HttpRefused, Route, json_response
+from raftlog.server.http.routing import CALLER_ROLE, HttpMachines, HttpRefused, Route, json_response
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
@@ -138,12 +140,14 @@ class HttpApp:
         yield from call_routes(self._machines)
         yield from openapi_routes(self._context.options.machine, self._machines)
 
-    def _newest_entries(self, group: GroupId) -> list[dict[str, object]]:
+    def _newest_entries(self, group: GroupId, role: AccessRole) -> list[dict[str, object]]:
         if (node := self._server.node) is None or not node.serves(group):
             return []
         replica, entries = node.replica(group), node.report.newest_entries(group, ENTRIES_SHOWN)
         results = dict(replica.apply_queue.recent_results)
         rows = entry_rows(entries, results, type(machine := replica.applier.machine), ENTRIES_SHOWN)
+        if not may_see_arguments(type(machine), role):
+            return without_arguments(row | {"reason": ""} if "reason" in row else row for row in rows)
         # A parent does not learn of its children's erasures.
         has_erased = isinstance(machine, WithholdsEvents) and (
             replica.applier.seal or for_other_threads(machine).find_withheld_events()
@@ -217,9 +221,10 @@ def why_not_ready(status: NodeStatus) -> str | None:
 def status_route(status: Callable[[], NodeStatus]) -> Route:
     """Return the route `GET /status`, which serves this node's row of `raftlog status --json`."""
 
-    async def show(_: web.Request) -> web.Response:
+    async def show(request: web.Request) -> web.Response:
         current = status()
-        (row,) = node_values({current.client_address: status_reply(current)})
+        reply = visible_status(status_reply(current), Rights({CLUSTER: request[CALLER_ROLE]}))
+        (row,) = node_values({current.client_address: reply})
         return json_response(row)
 
     return Route("GET", "/status", AccessRole.READ, show)

@@ -158,6 +158,7 @@ class NodeRunner:
             unchecked=[group for check in self._pending_checks for group in check.pending],
             skipped_checks=self._context.skipped_checks,
             explains_faults=options.explains_faults,
+            has_access_list=self._context.access.restricted,
             codes=ports.codes(directory.folder, self._mark_in_force),
         )
 

@@ -16,6 +16,7 @@ import msgspec
 
 from raftlog.core.split import ExampleRoute
 from raftlog.machine.key_routes import ANY_SHARDS, Route, route_of
+from raftlog.machine.masking import masked_arguments
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import StateMachine
 from raftlog.upgrade.schema import MethodSchema, Schema, TypeSchema, schema_of
@@ -121,7 +122,8 @@ def _describe(machine: str, probe: _Probe, was: Route, now: Route, samples: KeyS
     def keys_text(route: Route) -> str:
         return f"the key {' and '.join(route.keys.values())}" if route.keys else "no key"
 
-    arguments = f"{', '.join(map(repr, probe.arguments)):.120}"
+    shown = masked_arguments(probe.arguments, probe.old.secrets + probe.new.secrets)
+    arguments = f"{', '.join(map(repr, shown)):.120}"
     source = "the recorded command" if probe.recorded else "the call"
     successor = "" if probe.old.name == probe.new.name else f"as {probe.new.name} "
     change = "has a key that the new class cannot read" if now.is_unreadable else f"has {keys_text(now)}"

@@ -7,6 +7,7 @@ schemas of both versions.
 from collections.abc import Callable, Iterator, Mapping
 from itertools import zip_longest
 
+from raftlog.machine.masking import MASK, masked_arguments
 from raftlog.machine.serialization import split_call
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.upgrade.comparison import BehaviorChange, Comparison
@@ -31,7 +32,7 @@ def describe(comparison: Comparison, finding: BehaviorChange, place: Callable[[R
     """Explain what differs, why, and how to fix it. `place` describes where a recorded command came from."""
     new, recorded = comparison.new, finding.command
     name = "" if recorded is None else method_name_in(recorded.body)
-    call = "" if recorded is None else f"{_call_text(new.name, recorded)} ({place(recorded)})"
+    call = "" if recorded is None else f"{_call_text(comparison, recorded)} ({place(recorded)})"
     if finding.kind == "unsteady":
         return (
             f"{new.name} as it was {finding.reason} the change is not deterministic: {call or 'its first state'} comes"
@@ -56,7 +57,7 @@ def describe(comparison: Comparison, finding: BehaviorChange, place: Callable[[R
     blamed = _blamed(comparison, finding, name)
     likely_causes = causes(comparison.old, new, blamed)[:_MAX_CAUSES]
     remedies = [] if types_changed(comparison.old, new) else [_remedy(comparison, finding, blamed)]
-    return ". ".join([_difference(new.name, call, finding), *map(_capitalised, likely_causes), *remedies])
+    return ". ".join([_difference(comparison, call, finding), *map(_capitalised, likely_causes), *remedies])
 
 
 def _blamed(comparison: Comparison, finding: BehaviorChange, command: str) -> str:
@@ -70,13 +71,18 @@ def _blamed(comparison: Comparison, finding: BehaviorChange, command: str) -> st
     return command if changed == {command} else finding.query or command
 
 
-def _difference(machine: str, call: str, finding: BehaviorChange) -> str:
-    difference = finding.difference
+def _difference(comparison: Comparison, call: str, finding: BehaviorChange) -> str:
+    machine, difference = comparison.new.name, finding.difference
     assert difference is not None, f"{finding} names no difference"
     was, now = _value(difference.old), "nothing" if difference.new is None else _value(difference.new)
     if was == now:  # an enum member whose value has changed
         was, now = difference.old.strip("<>"), str(difference.new).strip("<>")
+    if MASK in was + now:  # only one version declares the value secret
+        was, now = (repr(MASK) if text.startswith(("'", '"')) else text for text in (was, now))
     where = _place_text(machine, difference)
+    # A query's arguments come from any recorded command.
+    if finding.query and any(_secrets(comparison, method) for method in comparison.old.calls):
+        where = f"{machine}.{finding.query}(...)"
     match finding.kind:
         case "answer" if difference.path:
             return f"{call} returned a result with {difference.path.lstrip('.')} = {was}, and now with {now}"
@@ -134,11 +140,19 @@ def _capitalised(sentence: str) -> str:
     return sentence[:1].upper() + sentence[1:] if first.isalpha() and first.islower() else sentence
 
 
-def _call_text(machine: str, recorded: RecordedCommand) -> str:
+def _secrets(comparison: Comparison, method: str) -> set[int]:
+    """Return the positions of a method's parameters that are secret in either version."""
+    calls = (schema.calls.get(method) for schema in (comparison.old, comparison.new))
+    return {position for call in calls if call is not None for position in call.secrets}
+
+
+def _call_text(comparison: Comparison, recorded: RecordedCommand) -> str:
+    machine = comparison.new.name
     try:
         name, *arguments = split_call(recorded.body)
     except (ValueError, RecursionError):
         return machine
+    arguments = masked_arguments(arguments, _secrets(comparison, str(name)))
     return f"{machine}.{name}({_truncate(', '.join(map(repr, arguments)))})"
 
 

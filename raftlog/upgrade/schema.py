@@ -20,6 +20,7 @@ import msgspec
 import xxhash
 from msgspec import inspect as types
 
+from raftlog.machine.masking import secret_positions
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -83,6 +84,8 @@ class MethodSchema(msgspec.Struct, frozen=True):
     """A hash of each line of the method's body, by line number."""
     key_paths: tuple[str, ...] | None = None
     """The names in the method's `shard_by`; empty for a function, and None without `shard_by`."""
+    secrets: tuple[int, ...] = ()
+    """The positions of the parameters that no message may show."""
 
     @property
     def signature(self) -> str:
@@ -144,6 +147,7 @@ def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema
         uses=dependencies_of(machine, function),
         lines=line_hashes(function.__code__),
         key_paths=None if call.shard_rule is None else call.shard_rule.paths,
+        secrets=secret_positions(call),
     )
 
 

@@ -14,6 +14,7 @@ from raftlog.core.entry import Command, Entry
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
+from raftlog.machine.masking import masked_call
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import fields_of, plain_value
 from raftlog.machine.result import Kind, Result
@@ -137,25 +138,28 @@ def describe(
         if isinstance(machine, Machine) and command.machine == MACHINE
         else None
     )
+    kind = type(machine) if machine is not None and command.machine == MACHINE else StateMachine
     return PastCommand(
         id=id,
         time=time,
         session=command.client_id,
         method=display_name(command),
-        arguments=[] if command.machine == SEAL else _arguments(command.body, method),
+        arguments=[] if command.machine == SEAL else _arguments(command.body, method, kind),
         outcome="" if result is None else result.kind.name.lower(),
         answer=None if result is None else _plain_result(result, method),
     )
 
 
-def _arguments(body: bytes, method: Method[..., ..., Any] | None) -> dict[str, Any] | list[Any]:
+def _arguments(
+    body: bytes, method: Method[..., ..., Any] | None, kind: type[StateMachine]
+) -> dict[str, Any] | list[Any]:
     with suppress(ValueError, RecursionError):
         if method is not None:
             return msgspec.structs.asdict(method.call.decode(body))
     try:
         return [
             bytes(argument) if isinstance(argument, msgspec.Raw) else argument
-            for argument in split_call(body)[1:]
+            for argument in masked_call(kind, body)[1:]
         ]
     except (ValueError, RecursionError):
         return [body]

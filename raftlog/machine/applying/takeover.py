@@ -4,7 +4,7 @@ A node takes over twice: in a rehearsal, and again while commands wait for the s
 checks only the rows of dicts, lists and tables whose bytes have changed. Tables are streamed.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, NamedTuple, get_origin
@@ -22,6 +22,7 @@ from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.event import encode_event
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
+from raftlog.machine.masking import masked_value
 from raftlog.machine.method import Call
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import split_map
@@ -204,7 +205,7 @@ class Takeover:
 
     def _compare_message(self, old: Any, new: Any, value: object, path: str) -> None:
         """Compare a timer or an event. Its bytes stay as they are, so a removed field is no loss."""
-        for place, change in _differences(old, new, value, path):
+        for place, change in _differences(old, new, value, path, self._shown):
             if change:
                 self._lose(f"{place} {change}")
 
@@ -302,7 +303,7 @@ class Takeover:
     def check_key(self, place: str, old: bytes, new: bytes) -> None:
         """Check a key of a dict that the table at `place` encodes differently."""
         if _decode(old) != _decode(new):
-            self._lose(f"{place} would lose the key {_shown(_decode(old))}")
+            self._lose(f"{place} would lose the key {self._shown(_decode(old))}")
 
     def _restore_attributes(
         self,
@@ -371,11 +372,15 @@ class Takeover:
                 self._compare_values(_decode(before), _decode(new[name]), getattr(machine, name, None), path)
 
     def _compare_values(self, old: Any, new: Any, value: object, path: str) -> None:
-        for place, change in _differences(old, new, value, path):
+        for place, change in _differences(old, new, value, path, self._shown):
             if change:
                 self._lose(f"{place} {change}")
             else:
                 self._drop(place)
+
+    def _shown(self, value: object) -> str:
+        text = repr(masked_value(self._applier.class_versions.newest, value))
+        return text if len(text) <= _MAX_SHOWN else f"{text[:_MAX_SHOWN]}..."
 
     def _lose_if(self, finding: str, where: str = "a stored") -> None:
         if finding:
@@ -391,7 +396,9 @@ class Takeover:
         self._affected.add(self._table)
 
 
-def _differences(old: Any, new: Any, value: object, path: str) -> Iterator[tuple[str, str]]:
+def _differences(
+    old: Any, new: Any, value: object, path: str, shown: Callable[[object], str]
+) -> Iterator[tuple[str, str]]:
     """Compare decoded MessagePack, and yield each place that differs with its change, or with "" for a removed field.
 
     Only the restored `value` tells the rows of a dict from an object's fields.
@@ -405,26 +412,28 @@ def _differences(old: Any, new: Any, value: object, path: str) -> Iterator[tuple
             if name not in new:
                 yield f"{path}.{name}", ""
             elif before != new[name]:
-                yield from _differences(before, new[name], getattr(value, str(name), None), f"{path}.{name}")
+                yield from _differences(
+                    before, new[name], getattr(value, str(name), None), f"{path}.{name}", shown
+                )
     elif type(old) is dict and type(new) is dict and isinstance(value, Mapping):
         for (key, before), after, row in zip(old.items(), new.values(), value.values(), strict=False):
             if key not in new:
-                yield path, f"would lose the key {_shown(key)}"
+                yield path, f"would lose the key {shown(key)}"
                 return
-            yield from _differences(before, after, row, f"{path}[...]")
+            yield from _differences(before, after, row, f"{path}[...]", shown)
         if len(new) < len(old):
             yield path, f"would keep only {len(new):,} of its {len(old):,} keys"
     elif type(old) is list and type(new) is list:
         is_object = isinstance(value, msgspec.Struct) or hasattr(value, "_fields")
         items = chain(value if isinstance(value, Sequence) else (), repeat(None))
         for before, after, item in zip(old, new, items, strict=False):
-            yield from _differences(before, after, item, f"{path}[...]")
+            yield from _differences(before, after, item, f"{path}[...]", shown)
         if len(new) < len(old) and is_object:
             yield f"the last fields of {path}", ""
         elif len(new) < len(old):
             yield path, f"would keep only {len(new):,} of its {len(old):,} items"
     elif old == old:
-        yield path, f"would change from {_shown(old)} to {_shown(new)}"
+        yield path, f"would change from {shown(old)} to {shown(new)}"
 
 
 def _peek_head(pieces: Iterable[bytes | SharedFile]) -> tuple[SnapshotHead, Iterator[bytes | SharedFile]]:
@@ -485,8 +494,3 @@ def _decode(raw: msgspec.Raw | bytes) -> Any:
     if _is_array(raw):
         return list(map(_decode, _list_rows_in(content)))
     return content if (items := split_map(content)) is None else list(map(_decode, items))
-
-
-def _shown(value: object) -> str:
-    text = repr(value)
-    return text if len(text) <= _MAX_SHOWN else f"{text[:_MAX_SHOWN]}..."

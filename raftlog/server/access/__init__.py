@@ -5,6 +5,7 @@
 - `access_list`: parses the TOML file that assigns roles.
 - `access_control`: authorizes requests against the current access list.
 - `grpc_guard`: enforces roles on the gRPC port.
+- `redaction`: withholds diagnostics that may quote stored data.
 
 A caller has the roles of every name in its certificate (the common name and the alternative names), and of its token.
 

@@ -9,8 +9,10 @@ from typing import Any, TypeAlias
 import grpc
 import grpc.aio
 
-from raftlog.admin.methods import METHODS
+from raftlog.admin.methods import METHODS, STATUS
+from raftlog.pb.admin_pb2 import StatusReply
 from raftlog.server.access import Access, AccessRole, Caller, Permit, identify_caller
+from raftlog.server.access.redaction import visible_status
 from raftlog.transport.grpc_errors import set_status
 
 ROLES: Mapping[str, AccessRole] = {
@@ -72,7 +74,10 @@ class GrpcGuard(grpc.aio.ServerInterceptor):
             return unchanged
         guarded = self._stream if handler.response_streaming else self._unary
         kind = f"{_arity(handler.request_streaming)}_{_arity(handler.response_streaming)}"
-        replaced: _Handler = handler._replace(**{kind: guarded(getattr(handler, kind), role)})
+        behaviour = getattr(handler, kind)
+        if handler_call_details.method == STATUS.path:
+            behaviour = self._redacting(behaviour)
+        replaced: _Handler = handler._replace(**{kind: guarded(behaviour, role)})
         return replaced
 
     def cancel_revoked_streams(self) -> None:
@@ -91,6 +96,14 @@ class GrpcGuard(grpc.aio.ServerInterceptor):
             return caller
         _deny(context, caller, refusal)
         return None
+
+    def _redacting(self, status: Callable[..., Awaitable[bytes]]) -> Callable[..., Awaitable[bytes]]:
+        async def redacted(request: bytes, context: _Context) -> bytes:
+            rights = self._access.rights(caller_of(context))
+            reply = StatusReply.FromString(await status(request, context))
+            return visible_status(reply, rights).SerializeToString()
+
+        return redacted
 
     def _unary(self, behaviour: Callable[..., Any], role: AccessRole) -> Callable[..., Awaitable[Any]]:
         async def guarded(request: Any, context: _Context) -> Any:

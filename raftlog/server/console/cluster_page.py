@@ -25,7 +25,10 @@ from raftlog.admin.status import (
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.node.applying.apply_queue import RECENT_ENTRIES
+from raftlog.pb.admin_pb2 import StatusReply
 from raftlog.server.access import AccessRole
+from raftlog.server.access.redaction import visible_status
+from raftlog.server.access.roles import CLUSTER, Rights
 from raftlog.server.console.page import sentence
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.console.time_series import FINE_SECONDS
@@ -53,9 +56,12 @@ class ClusterPage:
     """The HTTP handlers of the console's cluster page."""
 
     def __init__(
-        self, name: str, poller: StatusPoller, newest: Callable[[GroupId], Sequence[Mapping[str, object]]]
+        self,
+        name: str,
+        poller: StatusPoller,
+        newest: Callable[[GroupId, AccessRole], Sequence[Mapping[str, object]]],
     ) -> None:
-        """Create the page. `name` is this node's name; `newest` returns the `entry_rows` of a group."""
+        """Create the page. `name` is this node's name; `newest` returns the `entry_rows` of a group for a role."""
         self._name = name
         self._poller = poller
         self._newest_entries = newest
@@ -69,12 +75,21 @@ class ClusterPage:
             Route("POST", "/console/snapshot", AccessRole.ADMIN, self._snapshot),
         )
 
-    async def nodes(self) -> Sequence[Mapping[str, object]]:
+    async def nodes(self, role: AccessRole) -> Sequence[Mapping[str, object]]:
         """Return every member's status, at most a second old, in the format of `raftlog status --json`."""
-        return list(node_values(await self._poller.statuses()))
+        return list(node_values(await self._statuses(role)))
+
+    async def _statuses(self, role: AccessRole) -> NodeStatuses:
+        """Return the members' statuses as a cluster-wide role may see them. The poller asks with the node's rights."""
+        return {
+            address: visible_status(status, Rights({CLUSTER: role}))
+            if isinstance(status, StatusReply)
+            else status
+            for address, status in (await self._poller.statuses()).items()
+        }
 
     async def _state(self, request: web.Request) -> web.Response:
-        statuses = await self._poller.statuses()
+        statuses = await self._statuses(request[CALLER_ROLE])
         nodes, views = list(node_values(statuses)), group_views(statuses.values())
         problem, machines = cluster_problem(statuses), machine_values(statuses)
         names, redundancy = {view.name: view.group for view in views}, Redundancy(statuses, views)
@@ -104,7 +119,7 @@ class ClusterPage:
                     else {}
                 ),
                 "series": self._poller.history.series(_seconds(request)),
-                "entries": self._newest_entries(shown_group),
+                "entries": self._newest_entries(shown_group, request[CALLER_ROLE]),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,
             }
         )

@@ -8,6 +8,7 @@ import msgspec
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
 from raftlog.machine.call_errors import call_error
+from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
@@ -39,7 +40,7 @@ def entry_rows(
 
 
 def without_arguments(rows: Iterable[dict[str, object]]) -> list[dict[str, object]]:
-    """Return rows that name only the commands, for a state machine whose log may have erased data."""
+    """Return rows that name only the commands, for a state machine whose log may have erased or hidden data."""
     return [row | {"text": str(row["text"]).partition("(")[0].rstrip()} for row in rows]
 
 
@@ -50,7 +51,7 @@ def _rows(
         case EntryKind.COMMANDS:
             for ordinal, command in reversed(list(enumerate(decode_commands(entry.payload)))):
                 result = None if results is None else results[ordinal]
-                yield {"text": _format_call(command), **_outcome(command, result, kind)}
+                yield {"text": _format_call(command, kind), **_outcome(command, result, kind)}
         case EntryKind.MEMBERSHIP:
             membership = decode_membership(entry.payload)
             voters = ", ".join(member.name for member in membership.members if membership.may_vote(member.id))
@@ -104,12 +105,14 @@ def _reason(command: Command, result: Result, kind: type[StateMachine]) -> str:
     return "" if method is None else explain(method.call.decode_error(result.body))
 
 
-def _format_call(command: Command) -> str:
+def _format_call(command: Command, kind: type[StateMachine]) -> str:
     """Format a command like a Python call, such as `take("tea", 2)`, or by its size if it is raw bytes."""
     if command.machine == SEAL:
         return display_name(command)
     try:
-        name, *arguments = split_call(command.body)
+        name, *arguments = (
+            masked_call(kind, command.body) if command.machine == MACHINE else split_call(command.body)
+        )
     except (ValueError, RecursionError):
         return f"{len(command.body)} bytes"
     if (table := TABLES.get(command.machine)) is not None:

@@ -42,6 +42,7 @@ from raftlog.server.http.call_runner import (
 from raftlog.server.http.events import event_start, is_beyond_log, stream_events
 from raftlog.server.http.port import with_head_and_options
 from raftlog.server.http.routing import (
+    CALLER_ROLE,
     PERMIT,
     TYPED_ERRORS,
     HttpMachines,
@@ -219,7 +220,7 @@ class FrontEndRoutes:
         self,
         configured: Sequence[type[StateMachine]],
         machines: HttpMachines,
-        members: Members,
+        members: Callable[[AccessRole], Awaitable[Sequence[Mapping[str, Any]]]],
         log: Callable[..., None],
         *,
         streams: HttpMachines | None = None,
@@ -307,7 +308,9 @@ class FrontEndRoutes:
         else:
             role, handler = entry
             raise_if_denied(request[PERMIT].why_denied(role, Scope(machine.name)))
-        node = FrontEndNode(machine.client, partial(self._members_of, machine.name), (request, machine))
+        node = FrontEndNode(
+            machine.client, partial(self._members_of, machine.name, request[CALLER_ROLE]), (request, machine)
+        )
         try:
             response = await handler(node, request)
         except MachineError as error:
@@ -318,8 +321,8 @@ class FrontEndRoutes:
             response.headers.setdefault(INDEX_HEADER, str(machine.reflected))
         return response
 
-    async def _members_of(self, name: str) -> Sequence[Mapping[str, Any]]:
-        return [_in_group(member, name) for member in await self._members()]
+    async def _members_of(self, name: str, role: AccessRole) -> Sequence[Mapping[str, Any]]:
+        return [_in_group(member, name) for member in await self._members(role)]
 
 
 def typed_routes(kind: type[StateMachine]) -> list[FrontEndRoute]:

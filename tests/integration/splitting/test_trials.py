@@ -3,20 +3,25 @@
 import asyncio
 import weakref
 from contextlib import suppress
+from typing import Annotated, ClassVar
 from unittest.mock import patch
 
 import pytest
 
-from raftlog import Context, LeadershipLost, Ok, command, shard_of_key
+from raftlog import ByKey, Context, LeadershipLost, Machine, Ok, command, shard_of_key
 from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
 from raftlog.admin.status import cluster_problem, cluster_warnings, settled_status
+from raftlog.core.versions import LEVEL
 from raftlog.server.splitting import replica_trial, trials
 from raftlog.util.process_limits import MemoryUse
 from statemachines.kv import KeyValue, Put
 from tests.integration.splitting.test_tools import operator_of
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 from tests.support.placement import group_list
+from tests.support.polling import until
+from tests.support.processes import raftlog
+from tests.support.servers import member_of_all
 from tests.support.split_bank import HERE, THERE, USERS, Bank
 
 pytestmark = pytest.mark.medium
@@ -236,3 +241,53 @@ async def test_the_keys_and_timers_of_a_subclass_of_kv_are_checked(world):
         await split_machine(members, "indexed", 2)
         await client.call(Indexed.put_both, HERE, THERE)
         assert "Indexed.put_both has stored" in await warnings_of(members)
+
+
+class Till(Machine):
+    sales: Annotated[dict[str, int], ByKey]
+    works_on: ClassVar[object] = None
+    """The only instance on which the command works; None for all."""
+
+    def __init__(self) -> None:
+        self.sales = {}
+
+    @command(shard_by="user")
+    def sell(self, user: str, parts: int) -> None:
+        if Till.works_on not in (None, self):
+            raise RuntimeError("no printer")
+        self.sales[user] = 12 // parts
+
+
+@cluster_test(machine=Till, nodes=1)
+async def test_commands_that_fail_only_on_a_copy_have_not_passed(world):
+    members = await operator_of(world)
+    only_live = patch.object(Till, "works_on", leader_of(world).node.replica(0).applier.machine)
+    async with client_of(world, "c") as client:
+        await client.call(Till.sell, HERE, 1)
+        with only_live:
+            plan = await plan_split(members, "till", 2)
+        assert "no printer" in plan.failed[0]
+        assert plan.warnings[0] == plan.failed[0]
+
+        await begin_trial(members, "till", 2)
+        await client.call_many(Till.sell, [(HERE, 1), (HERE, 0)])
+        assert await findings(members, "till") == {}
+        with only_live:
+            assert not (await plan_split(members, "till", 2)).failed  # the trial has seen the command succeed
+            await client.call(Till.sell, HERE, 2)
+            assert await findings(members, "till") == {("the state", "unchecked"): 1}
+
+
+@pytest.mark.real
+async def test_a_dry_run_with_failed_commands_exits_with_an_error(tmp_path):
+    async with member_of_all(tmp_path, Till, {}) as server, server.client() as client:
+        await until(lambda: server.node.status(0).membership.versions.level == LEVEL)
+        words = "machine", "split", "till", "--shards", "2", "--dry-run", "--node", server.advertised
+        for parts, code, text in ((0, 1, "warning: Till.sell failed"), (1, 0, "not checked: some calls")):
+            await client.outcome(Till.sell, HERE, parts)
+            result = await asyncio.to_thread(raftlog, *words)
+            assert (result.code, text in result.out, "lacks the shard keys" in result.out) == (
+                code,
+                True,
+                True,
+            )

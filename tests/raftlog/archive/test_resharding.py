@@ -52,7 +52,9 @@ class OnDisk(Balances):
     cents: Annotated[Table[str, list[int]], ByKey]
 
 
-async def divide(folder: Path, machine: type[Machine], old: type[Machine] = Balances) -> BackupContents:
+async def divide(
+    folder: Path, machine: type[Machine], old: type[Machine] = Balances, **options
+) -> BackupContents:
     """Write a backup of `OLD_CODE`, and divide it with a class."""
     applier, switch = Applier(old, code=OLD_CODE), encode_record(Switch(None, (), OLD_CODE))
     applier.apply(
@@ -75,7 +77,7 @@ async def divide(folder: Path, machine: type[Machine], old: type[Machine] = Bala
         )
         writer.commit()
     return await multiply_shards(
-        file, check_backup(file), folder / "new", {"balances": 2}, classes={"balances": machine}
+        file, check_backup(file), folder / "new", {"balances": 2}, classes={"balances": machine}, **options
     )
 
 
@@ -117,3 +119,21 @@ def test_a_restore_rejects_a_dict_that_has_other_keys_than_its_commands(tmp_path
 
     with pytest.raises(BackupRefused, match="cents is marked ByKey, but a command of shard"):
         asyncio.run(divide(tmp_path, ByReference))
+    (again := tmp_path / "again").mkdir()
+    asyncio.run(divide(again, ByReference, is_confirmed=True, on_warning=(warnings := []).append))
+    assert "cents is marked ByKey" in warnings[0]
+
+
+def test_a_command_that_always_fails_stops_only_a_dry_run(tmp_path) -> None:
+    class Failing(Balances):
+        name = "Balances"
+
+        @command(shard_by="user")
+        def refund(self, user: str) -> None:
+            raise OSError("no printer")
+
+    with pytest.raises(BackupRefused, match=r"refund failed .* generated call.*no printer"):
+        asyncio.run(divide(tmp_path, Failing, is_dry_run=True))
+    (again := tmp_path / "again").mkdir()
+    asyncio.run(divide(again, Failing, on_warning=(warnings := []).append))
+    assert "no printer" in warnings[0]

@@ -214,3 +214,19 @@ def test_a_repeated_command_that_cannot_finish_is_reported(monkeypatch):
     report = dry_run(Greedy, [], [encode_call(Greedy.grow, "endless")])
     assert not report.problem
     assert any("were not checked" in warning for warning in report.warnings)
+
+
+def test_a_command_counts_as_checked_only_if_it_succeeds_on_some_copy():
+    class Closing(Shop):
+        @command(shard_by="user")
+        def close(self, user: str) -> None:
+            del self.spent[user]
+
+    closings = [encode_call(Closing.close, user) for user in ("user1", "user2")]
+    none, some, every = (
+        dry_run(Closing, PURCHASES + closings, PURCHASES[:count] + closings) for count in (0, 2, 3)
+    )
+    assert "Closing.close" in none.unseen
+    assert "in 2 recent calls, with KeyError" in none.failed[0]
+    assert "in 1 recent call, with KeyError: 'user2'" in some.faults[0]
+    assert (some.failed, every.faults) == ((), ())

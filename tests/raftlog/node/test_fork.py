@@ -1,8 +1,10 @@
 """`ProcessForker`: the child closes the descriptors that it inherits, without trying every possible number."""
 
 import fcntl
+import logging
 import os
 import signal
+import sys
 import threading
 from pathlib import Path
 
@@ -18,11 +20,12 @@ async def test_the_child_closes_the_highest_descriptor(
 ) -> None:
     if not has_proc:
         monkeypatch.setattr(process_limits, "_DESCRIPTORS", tmp_path / "missing")
-    highest = fcntl.fcntl(2, fcntl.F_DUPFD, 200)
+    with Path(__file__).open("rb") as file:
+        highest = fcntl.fcntl(file, fcntl.F_DUPFD, 200)
     forker = ProcessForker()
     try:
         with pytest.raises(ForkFailed, match="Bad file descriptor"):
-            await forker.begin(lambda: repr(os.fstat(highest)).encode())
+            await forker.begin(lambda: os.read(highest, 1))
     finally:
         forker.close()
         os.close(highest)
@@ -60,3 +63,25 @@ async def test_half_a_result_is_a_failure() -> None:
     finally:
         killed.set()
         forker.close()
+
+
+async def test_the_child_prints_and_logs_to_nowhere(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    def work() -> bytes:
+        with (tmp_path / "new").open("w"):
+            for stream in (sys.stdout, sys.stderr, sys.__stdout__, inherited):
+                print("noise", file=stream, flush=True)
+            os.write(2, b"noise")
+            logger = logging.getLogger("fork")
+            logger.addHandler(logging.FileHandler(tmp_path / "log"))
+            logger.critical("noise")
+        return sys.stdin.read().encode() + b"done"
+
+    forker = ProcessForker()
+    try:
+        with (tmp_path / "old").open("w") as inherited:
+            assert await forker.begin(work) == b"done"
+    finally:
+        forker.close()
+    assert {*capfd.readouterr(), *((tmp_path / name).read_text() for name in ("old", "new", "log"))} == {""}

@@ -1,0 +1,106 @@
+"""No diagnostic that is made from stored bytes shows a `SecretStr`."""
+
+from dataclasses import dataclass
+
+import msgspec
+import pytest
+from pydantic import BaseModel, SecretStr
+
+from raftlog import CheckFailed, Machine, Table, check_upgrade, command, encode_call, query
+from raftlog.archive.reading.commands import describe
+from raftlog.checks.formatting import call_text
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.takeover import StateLost
+from raftlog.machine.masking import MASK, masked_call
+from raftlog.server.console.log_entries import entry_rows
+from tests.raftlog.machine.applying.test_takeover import shop, take_over
+from tests.support.logs import Log, sessionless
+
+SECRET = SecretStr("Zx81")
+
+
+class Login(BaseModel):
+    password: SecretStr
+
+
+class Private(BaseModel):
+    _password: SecretStr = SECRET
+
+
+def vault(kind, result=0, answer=0):
+    class Vault(Machine):
+        last: kind | None = None
+
+        @command
+        def put(self, user: str, secret: kind) -> int:
+            self.last = secret
+            return result
+
+        @query
+        def matches(self, secret: kind) -> int:
+            return answer
+
+    return Vault
+
+
+@pytest.mark.parametrize(
+    "kind, value",
+    [
+        (SecretStr, SECRET),
+        (SecretStr | None, SECRET),
+        (dict[str, list[Login]], {"a": [Login(password=SECRET)]}),
+        (Private, Private()),
+    ],
+)
+def test_a_call_shows_only_its_other_arguments(kind, value):
+    machine = vault(kind)
+    assert masked_call(machine, encode_call(machine.put, "ada", value)) == ["put", "ada", MASK]
+
+
+@pytest.mark.parametrize(
+    "call", [("put", "ada", "Zx81"), ("put", 7, "Zx81"), ("former", "Zx81"), ("put", 1, 2, "Zx81")]
+)
+def test_views_of_the_log_mask_calls_of_any_version(call):
+    machine, logged = vault(SecretStr), sessionless(msgspec.msgpack.encode(call))
+    entry = Log().entry(logged)
+    for view in (
+        entry_rows([entry], {}, machine, 1),
+        call_text(machine(), logged.body),
+        describe("vault", entry, 0, logged, None, machine()),
+    ):
+        assert (MASK in repr(view), "Zx81" in repr(view)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    "old, new",
+    [
+        (vault(SecretStr), vault(SecretStr, result=1)),
+        (vault(SecretStr), vault(SecretStr, answer=1)),
+        (vault(str), vault(SecretStr)),
+        (vault(SecretStr), vault(str)),
+    ],
+    ids=["result", "query", "becomes secret", "was secret"],
+)
+def test_a_comparison_masks_the_secrets_of_both_versions(old, new):
+    with pytest.raises(CheckFailed, match="Vault") as failure:
+        check_upgrade(old, new, [msgspec.msgpack.encode(("put", "ada", "Zx81"))])
+    assert "Zx81" not in str(failure.value)
+
+
+@dataclass
+class Token:
+    text: SecretStr
+
+
+@dataclass
+class LowerToken(Token):
+    def __post_init__(self):
+        self.text = SecretStr(self.text.get_secret_value().lower())
+
+
+@pytest.mark.parametrize("container", [dict, Table])
+def test_a_rejected_takeover_names_only_the_place(container):
+    old = Applier(shop(rows=(dict[str, Token], lambda: {"ada": Token(SECRET)})))
+    with pytest.raises(StateLost) as loss:
+        take_over(old, shop(rows=(container[str, LowerToken], dict)))
+    assert str(loss.value) == f"Shop.rows[...].text would change from '{MASK}' to '{MASK}'"
