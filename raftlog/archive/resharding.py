@@ -58,7 +58,6 @@ async def multiply_shards(
     nodes: int = 0,
     on_warning: Callable[[str], None] = lambda text: None,
     is_confirmed: bool = False,
-    is_dry_run: bool = False,
 ) -> BackupContents:
     """Write a copy of a backup in which some state machines have more shards, and return the copy's contents.
 
@@ -71,7 +70,6 @@ async def multiply_shards(
             that was not placed get the replicas that tolerate as many failures.
         on_warning: receives the warnings of each parent's dry run, and what that could not check.
         is_confirmed: only warn of what generated commands show, because real callers may never send them.
-        is_dry_run: also raise if no generated call of a command succeeds, which leaves that command unchecked.
 
     Raises:
         BackupRefused: a state machine cannot be split.
@@ -84,12 +82,13 @@ async def multiply_shards(
     def review(name: str, report: DivisionReport) -> None:
         if report.problem:
             raise NotDivisible(f"{report.problem}. {_REAL_CALLS}")
-        doubts = (*report.suspicions, *(report.failed if is_dry_run else ()))
-        if doubts and not is_confirmed:
+        if report.suspicions and not is_confirmed:
             raise NotDivisible(
-                f"{doubts[0]}. The calls were generated: if yours differ, add --yes. {_REAL_CALLS}"
+                f"{report.suspicions[0]}. The calls were generated: if yours differ, add --yes. {_REAL_CALLS}"
             )
-        for warning in (*report.suspicions, *report.failed, *report.warnings):
+        # A correct command may fail for all generated arguments, so that stops nothing.
+        unchecked = (f"not checked: {text}" for text in report.failed)
+        for warning in (*report.suspicions, *unchecked, *report.warnings):
             on_warning(warning)
         on_warning(
             f"a backup has no calls, so the callers of {name} were not checked: see `raftlog docs splitting`. "

@@ -246,9 +246,7 @@ def _make_nodes(
             _require_empty(target)  # before the division, which can take long
             file = stack.enter_context(_scratch_file(target))
             with redirect_stdout(sys.stderr):  # what the user's commands print is no part of the report
-                contents = _multiply_shards(
-                    source, contents, file, shards, machine, size, yes=yes, dry_run=dry_run
-                )
+                contents = _multiply_shards(source, contents, file, shards, machine, size, yes=yes)
 
         def make(places: Sequence[Path], shares: Sequence[Share]) -> list[DirectoryIdentity]:
             if dry_run:
@@ -336,7 +334,6 @@ def _multiply_shards(
     nodes: int,
     *,
     yes: bool,
-    dry_run: bool,
 ) -> BackupContents:
     """Write a copy of a backup with more shards, using the classes that the backup and `--machine` name."""
     listed, first = contents.listed, flags[0] if flags else DEFAULT_MACHINE
@@ -362,7 +359,6 @@ def _multiply_shards(
             first_name=MachineFlag.parse(first).name,
             on_warning=warn_once,
             is_confirmed=yes,
-            is_dry_run=dry_run,
         )
     )
 

@@ -76,6 +76,7 @@ async def split_half(world):
     await visit(world, users=STUCK)
     await begin_split(world, "visits", 4, keep_parents=10_000_000)
     await until(lambda: "does not divide" in group_list(world).splits[0].problem, 60, interval=0.1)
+    assert not leader_of(world).node.machines.directory.splits[0].problem  # any client may read the directory
 
 
 async def finish_split(world):

@@ -124,7 +124,7 @@ def test_a_restore_rejects_a_dict_that_has_other_keys_than_its_commands(tmp_path
     assert "cents is marked ByKey" in warnings[0]
 
 
-def test_a_command_that_always_fails_stops_only_a_dry_run(tmp_path) -> None:
+def test_a_command_that_always_fails_is_reported_as_unchecked(tmp_path) -> None:
     class Failing(Balances):
         name = "Balances"
 
@@ -132,8 +132,6 @@ def test_a_command_that_always_fails_stops_only_a_dry_run(tmp_path) -> None:
         def refund(self, user: str) -> None:
             raise OSError("no printer")
 
-    with pytest.raises(BackupRefused, match=r"refund failed .* generated call.*no printer"):
-        asyncio.run(divide(tmp_path, Failing, is_dry_run=True))
-    (again := tmp_path / "again").mkdir()
-    asyncio.run(divide(again, Failing, on_warning=(warnings := []).append))
+    asyncio.run(divide(tmp_path, Failing, on_warning=(warnings := []).append))
+    assert warnings[0].startswith("not checked: Failing.refund failed")
     assert "no printer" in warnings[0]

@@ -12,7 +12,9 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.result import Result, result_too_large
 from raftlog.server.services.failures import classify
+from tests.support.cluster import client_of, cluster_test
 from tests.support.logs import Log, numbered, open_session
+from tests.support.placement import add_placed
 from tests.support.polling import until
 from tests.support.processes import raftlog
 from tests.support.servers import HERE, member_of_all
@@ -109,3 +111,18 @@ async def test_every_entrance_reports_the_effect(tmp_path, explains):
                 await client.machine(name).call(machine.add, 0)
             assert fault.value.rolled_back == (applied == "no")
             assert await client.machine(name).call(machine.read) == (4 if machine is Plain else 0)
+
+
+class Sharded(Atomic):
+    @command(shard_by="user")
+    def visit(self, user: str) -> None: ...
+
+
+@pytest.mark.medium
+@cluster_test()
+async def test_a_command_that_all_shards_roll_back_has_a_known_outcome(world):
+    await add_placed(world, "sharded", Sharded, shards=2)
+    async with client_of(world, "c") as client:
+        with pytest.raises(MachineFault) as fault:
+            await client.machine("sharded").call_all_shards(Sharded.add, 0)
+    assert fault.value.rolled_back

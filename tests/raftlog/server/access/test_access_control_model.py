@@ -161,6 +161,7 @@ async def passes_guard(guard, method, credentials):
 
     async def behaviour(request, context):
         reached.append(method)
+        return b""
 
     async def abort(code, reason):
         raise grpc.aio.AbortError
