@@ -26,4 +26,4 @@ def mark_rolled_back(error: BaseException) -> None:
 
 def is_rolled_back(machine: type, error: BaseException) -> bool:
     """Return whether the command whose `apply` has raised `error` has certainly changed nothing."""
-    return bool(getattr(machine, "_raftlog_atomic", False)) or (rolls_back(machine) and _MARK in vars(error))
+    return rolls_back(machine) and _MARK in vars(error)

@@ -19,6 +19,7 @@ from raftlog.machine.errors import encode_error
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.saving.attributes import StoredAttribute
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS
 from raftlog.machine.serialization import MachineRefused
@@ -150,8 +151,9 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
         except TableLimitExceeded as error:
             context.begin_again()
             return Result(Kind.ERROR, encode_error(error, context.level))
-        except BaseException:
+        except BaseException as error:
             context.begin_again()
+            mark_rolled_back(error)
             raise
 
     return atomic_apply
