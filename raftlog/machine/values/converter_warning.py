@@ -53,7 +53,7 @@ class Place(NamedTuple):
             )
         text = (
             f"{self.subject} of {owner} may convert its input, and raftlog cannot tell whether that has happened: "
-            f"{effect}. {remedy} (`raftlog docs types`)"
+            f"{effect}. {remedy}, or end a mere check with `return value` (`raftlog docs types`)"
         )
         if text not in (reported := _reported.setdefault(self.machine, set())):
             reported.add(text)

@@ -183,7 +183,7 @@ def _function_schema(schema: Any, scope: _Scope) -> Any:
         converted = set[str]()
     else:
         is_immutable = target["type"] in _IMMUTABLE
-        converted = converted_by(function, cls, is_immutable=is_immutable, has_handler=mode == "wrap")
+        converted = converted_by(function, cls, is_immutable=is_immutable)
     if cls and mode != "before":
         changed = converted if mode == "after" else assigned_by(function, cls)
         scope = scope._replace(converted=scope.converted | changed)

@@ -8,7 +8,6 @@ that it leaves out, and watches those that it runs.
 import dis
 import inspect
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import partial
 from types import CodeType, FunctionType
 from typing import Any, Final
@@ -34,20 +33,16 @@ def is_builtin(validator: Any) -> bool:
     return str(module).partition(".")[0] in _PACKAGES and not str(module).endswith(_NOT_RULES)
 
 
-def converted_by(
-    validator: Any, cls: type | None = None, *, is_immutable: bool = False, has_handler: bool = False
-) -> set[str]:
+def converted_by(validator: Any, cls: type | None = None, *, is_immutable: bool = False) -> set[str]:
     """Return the fields that a validator may change, or `EVERYTHING`. The set is empty for a mere check.
 
     Args:
         cls: the class of the validated object, whose methods the validator may call.
         is_immutable: whether the validated value cannot be changed in place.
-        has_handler: whether this is a "wrap" validator.
     """
-    callees = [validator]
-    if not _returns_argument(validator, callees, has_handler=has_handler):
+    if not _returns_argument(validator):
         return {EVERYTHING}
-    return set() if is_immutable else {name for callee in callees for name in assigned_by(callee, cls)}
+    return set() if is_immutable else assigned_by(validator, cls)
 
 
 def assigned_by(function: Any, cls: type | None, *, in_any_container: bool = False) -> set[str]:
@@ -77,10 +72,9 @@ def assigned_by(function: Any, cls: type | None, *, in_any_container: bool = Fal
 
 
 def names_in(validator: Any) -> set[str]:
-    """Return the globals and attributes that a validator mentions, or a helper whose result it returns."""
-    _returns_argument(validator, callees := [validator], has_handler=False)
-    functions = (_unbound(callee)[0] for callee in callees)
-    return {name for each in functions if isinstance(each, FunctionType) for name in each.__code__.co_names}
+    """Return the globals and attributes that a validator mentions."""
+    function = _unbound(validator)[0]
+    return set(function.__code__.co_names) if isinstance(function, FunctionType) else set()
 
 
 def _unbound(callee: Any) -> tuple[Any, tuple[Any, ...]]:
@@ -95,79 +89,28 @@ def _unbound(callee: Any) -> tuple[Any, tuple[Any, ...]]:
     return callee if isinstance(callee, FunctionType) else getattr(callee, "__wrapped__", callee), bound
 
 
-def _returns_argument(callee: Any, callees: list[Any], *, has_handler: bool) -> bool:
-    """Return whether every `return` hands back the first argument, perhaps through helpers, which join `callees`."""
+def _returns_argument(callee: Any) -> bool:
+    """Return whether every `return` of a function returns its first parameter, which is never assigned."""
     function, bound = _unbound(callee)
-    if not isinstance(function, FunctionType):
+    if not isinstance(function, FunctionType) or len(bound) >= function.__code__.co_argcount:
         return False
-    code = function.__code__
-    steps, parameters = _steps(code), code.co_varnames[len(bound) :]
-    scope = function.__globals__ | dict(zip(code.co_varnames[: code.co_argcount], bound, strict=False))
-    with suppress(ValueError):  # a variable of an enclosing function has no value yet
-        scope |= inspect.getclosurevars(function).nonlocals
-    if has_handler:
-        scope |= dict.fromkeys(parameters[1:2], lambda value: value)
+    steps, name = _steps(function.__code__), function.__code__.co_varnames[len(bound)]
 
-    def is_argument(at: int, assumed: tuple[str, ...]) -> bool:
-        """Return whether a step's result is the argument."""
-        step = steps[at]
-        if step.argrepr == "None":  # `if value is None: return None`
-            tests = _before(steps, at)
+    def is_argument(at: int) -> bool:
+        if steps[at].argrepr == "None":  # `if value is None: return None`
             return all(
-                steps[test].opname.endswith("_NONE") and is_argument(test - 1, assumed) for test in tests
+                steps[test].opname.endswith("_NONE") and is_argument(test - 1) for test in _before(steps, at)
             )
-        if _is_variable(step):
-            return holds_argument(_variables(step)[-1], assumed)
-        if not step.opname.startswith("CALL"):
-            return False
-        # Only a call whose arguments are plain names, as in `return check(value, LIMIT)`.
-        while steps[at - 1].opname.startswith(("LOAD", "BUILD_MAP", "DICT_MERGE", "STORE_FAST_LOAD")):
-            at -= 1
-        names = [
-            (each.opname in ("LOAD_ATTR", "LOAD_METHOD"), name)
-            for each in steps[at : steps.index(step)]
-            if _is_variable(each) or _name(each)
-            for name in _variables(each)[each.opname.count("STORE") :]
-        ]
-        helper = scope.get(names.pop(0)[1]) if names and not names[0][0] else None
-        while names and names[0][0]:
-            name = names.pop(0)[1]
-            # A property or a lazy proxy must not run while a class is defined.
-            is_method = type(inspect.getattr_static(helper, name, None)) in (
-                FunctionType,
-                classmethod,
-                staticmethod,
-            )
-            helper = getattr(helper, name) if is_method else None
-        if (
-            helper is None
-            or (names[1:] and names[1][0])
-            or (names and not holds_argument(names[0][1], assumed))
-        ):
-            return False
-        if helper in callees:
-            return True
-        callees.append(helper)
-        return _returns_argument(helper, callees, has_handler=False)
+        return _is_variable(steps[at]) and _variables(steps[at])[-1] == name
 
-    def holds_argument(name: str, assumed: tuple[str, ...]) -> bool:
-        sources = [
-            source
-            for at, step in enumerate(steps)
-            if step.opname.startswith(("STORE_FAST", "STORE_DEREF"))
-            and name in _variables(step)[: step.opname.count("STORE")]
-            for source in _before(steps, at)
-        ]
-        if name not in parameters[:1] and not sources:
-            return False
-        return name in assumed or all(is_argument(source, (*assumed, name)) for source in sources)
-
-    return all(
-        is_argument(source, ())
-        for at, step in enumerate(steps)
-        if step.opname.startswith("RETURN")
-        for source in (_before(steps, at) if step.opname == "RETURN_VALUE" else [at])
-    )
+    for at, step in enumerate(steps):
+        if step.opname.startswith(("STORE_FAST", "STORE_DEREF")):
+            if name in _variables(step)[: step.opname.count("STORE")]:
+                return False
+        elif step.opname.startswith("RETURN"):
+            if not all(map(is_argument, _before(steps, at) if step.opname == "RETURN_VALUE" else [at])):
+                return False
+    return True
 
 
 def _steps(code: CodeType) -> list[dis.Instruction]:

@@ -47,7 +47,7 @@ def converted_by_methods(cls: type) -> set[str]:
     """Return the fields that a class's validators may change after the fields' own rules have run."""
     names = set[str]()
     for function, mode, fields in validator_methods(cls):
-        if mode != "before" and (changed := converted_by(function, cls, has_handler=mode == "wrap")):
+        if mode != "before" and (changed := converted_by(function, cls)):
             names.update(fields or changed)
     return names
 

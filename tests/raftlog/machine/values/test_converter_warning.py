@@ -63,7 +63,8 @@ def counted(items):
     counts = Counter()
     for item in items:
         counts[item] += 1
-    return items if len(counts) == len(items) else fail()
+    assert len(counts) == len(items)
+    return items
 
 
 def collected(items):
@@ -79,8 +80,8 @@ def collected(items):
 def optional(items):
     if items is None:
         return None
-    checked = distinct(items)
-    return checked
+    distinct(items)
+    return items
 
 
 def recorded(items):
@@ -100,24 +101,34 @@ def decorated(function):
 
 class Distinct:
     def __call__(self, items):
-        return self.check(items)
+        self.check(items)
+        return items
 
     def check(self, items):
-        items = distinct(items)
+        distinct(items)
         return items
 
 
+def checked_by(check, value):
+    assert check(value)
+    return None if value is None else value
+
+
 CHECKS = [
-    distinct, counted, collected, optional, recorded, decorated(distinct), Distinct(), Distinct().check,
-    partial(lambda check, items: check(items), distinct),
-    lambda items: None if items is None else distinct(items),
-    lambda items: distinct(items) if items is not None else None,
-]  # fmt: skip
+    distinct,
+    counted,
+    collected,
+    optional,
+    recorded,
+    Distinct(),
+    Distinct().check,
+    partial(checked_by, distinct),
+]
 
 
 def around(items, handler):
-    result = handler(items)
-    return distinct(result)
+    distinct(handler(items))
+    return items
 
 
 def define(annotation):
@@ -174,18 +185,22 @@ def test_a_check_runs_wherever_it_stands(kind, rule):
 def test_a_check_of_an_optional_object_sees_none():
     cls = holder("dataclass", int)
     assert_enforced(
-        Annotated[cls | None, AfterValidator(lambda item: fail() if item is None else item)], cls(1), None
+        Annotated[cls | None, AfterValidator(partial(checked_by, lambda item: item is not None))],
+        cls(1),
+        None,
     )
     assert_enforced(
-        Annotated[cls | None, AfterValidator(lambda item: item if item.x else fail())], None, cls(0)
+        Annotated[cls | None, AfterValidator(partial(checked_by, lambda item: item.x))], None, cls(0)
     )
     assert_enforced(Annotated[list[cls] | None, Field(min_length=1)], None, [])
 
 
 def test_a_wrap_validator_decides_whether_the_limits_apply():
-    cls = holder(
-        "dataclass", Annotated[PositiveInt, WrapValidator(lambda n, inner: n if n == -1 else inner(n))]
-    )
+    def unless_unknown(number, inner):
+        assert number == -1 or inner(number)
+        return number
+
+    cls = holder("dataclass", Annotated[PositiveInt, WrapValidator(unless_unknown)])
     assert_enforced(cls, cls(-1), cls(-2))
 
 
@@ -209,16 +224,19 @@ def test_the_checking_methods_of_a_plain_class_run(base, decorate):
         @classmethod
         def ordered(cls, end, info):
             assert info.field_name == "end"
-            return end if info.data["x"] <= end else fail()
+            assert info.data["x"] <= end
+            return end
 
         @field_validator("*", mode="before")
         @classmethod
         def lucky(cls, number):
-            return number if number != 13 else fail()
+            assert number != 13
+            return number
 
         @model_validator(mode="after")
         def started(self):
-            return self if content(self) else fail()
+            assert content(self)
+            return self
 
     cls = decorate(Span) if decorate else Span
     assert_enforced(cls, cls(x=1, end=2), cls(x=2, end=1), cls(x=1, end=13), cls(x=0, end=1))
@@ -236,7 +254,8 @@ def test_a_method_does_not_check_a_default():
         @field_validator("text", "tags")
         @classmethod
         def filled(cls, value):
-            return value if len(value) > 0 else fail()
+            assert len(value) > 0
+            return value
 
     assert_enforced(Note, Note(), Note(""))
 
@@ -259,7 +278,8 @@ def doubled(items):
 
 
 def only_text(value):
-    return value if isinstance(value, str) else fail()
+    assert isinstance(value, str)
+    return value
 
 
 @pytest.mark.parametrize(
@@ -276,6 +296,7 @@ def only_text(value):
                 lambda items: distinct([*items, 0]),
             )
         ),
+        (Annotated[list[int], AfterValidator(decorated(distinct))], [1], [1]),
         (Annotated[str, AfterValidator(str.lower)], "A", "a"),
         (Annotated[str, StringConstraints(strip_whitespace=True)], " a", "a"),
         (Annotated[str | None, AfterValidator(lambda text: None if text == "" else text)], "", None),
@@ -326,17 +347,24 @@ def test_the_methods_that_do_not_run_are_named():
         @field_validator("role")
         @classmethod
         def allowed(cls, role, info):
-            return role if role in info.context else fail()
+            assert role in info.context
+            return role
 
         @model_validator(mode="before")
         @classmethod
         def confirmed(cls, data):
-            return data if "confirm" in data else fail()
+            assert "confirm" in data
+            return data
 
     kind, subjects = define(User)
     assert subjects == ["field 'name' of User", "field 'role' of User", "validator 'confirmed' of User"]
     assert define(in_model(User))[1] == subjects
     assert stored(kind, encode_call(kind.add, User("Ann", 1, ""))).name == "Ann"
+
+
+def has_start(end, info):
+    assert info.data["start"]
+    return end
 
 
 def as_heap(items):
@@ -350,8 +378,8 @@ def as_heap(items):
         (Annotated[list[int], AfterValidator(as_heap)], [2, 1]),
         (Annotated[dt.date, BeforeValidator(only_text)], dt.date(2030, 1, 31)),
         (Annotated[int, BeforeValidator(only_text)], 1),
-        (Annotated[int, BeforeValidator(lambda text: text if text.isdigit() else fail())], 1),
-        (Annotated[int, AfterValidator(lambda end, info: end if info.data["start"] else fail())], 1),
+        (Annotated[int, BeforeValidator(partial(checked_by, lambda text: text.isdigit()))], 1),
+        (Annotated[int, AfterValidator(has_start)], 1),
     ],
     ids=count(),
 )
