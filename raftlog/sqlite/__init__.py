@@ -12,7 +12,9 @@
 - `query_watch`: stops a query whose caller has left, or whose temporary files grow too large.
 - `disk_space`: decides whether the changes of a dry run would fit on the disk.
 - `recent_commits`: the transactions that were applied last.
-- `table_copies`: recognizes the copy that a migration tool fills before it drops a table.
+- `replacements`: finds the tables that a drop and a rename replace. `table_drops` keeps the rows that refer to them,
+  and `broken_references` checks those rows.
+- `table_copies`: recognizes the copy that a migration tool has filled, if the drop arrives without its rename.
   `legacy_table_copies` replays feature level 9, and `drop_losses` counts the rows that a drop has removed.
 - `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.
 - `scripts`: splits scripts into commands. `sql_text`: rewrites statements and expressions.

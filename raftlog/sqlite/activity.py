@@ -9,7 +9,7 @@ from raftlog.sqlite.query_watch import QueryWatch
 class Trial:
     """A handle for a dry run: statements whose changes will be rolled back."""
 
-    __slots__ = ("foreign_keys", "id_columns", "is_long")
+    __slots__ = ("__weakref__", "foreign_keys", "id_columns", "is_long")
 
     def __init__(self, *, foreign_keys: bool, id_columns: set[str]) -> None:
         self.foreign_keys = foreign_keys

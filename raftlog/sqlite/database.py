@@ -322,11 +322,14 @@ class Database:
 
         `after_rollback` omits the drops that a rollback to a savepoint has undone.
         """
-        if not (warnings := self._foreign_keys.warnings) or self._rules.is_query:
-            return []
-        self._foreign_keys.warnings = []
-        restored = self._schema.table_names() if after_rollback else set()
-        return [warning for table, warning in warnings if table not in restored]
+        return [] if self._rules.is_query else self._foreign_keys.pop_warnings(after_rollback=after_rollback)
+
+    def watch_drops(self, trial: Trial, replaced: set[tuple[str, int]]) -> None:
+        """Make a new dry run keep the rows that refer to replaced tables, as commands do from feature level 11 on.
+
+        `replaced` is empty at first. Whenever a statement adds to the set, repeat the dry run with the same set.
+        """
+        self._foreign_keys.watch_drops(trial, replaced)
 
     def follow_foreign_key_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
         """Suspend or defer foreign keys for this command if the statements that it is about to run require that.

@@ -8,30 +8,33 @@ From feature level 10 on, a command has a *mode*, which is what its caller said 
 - `off`: no actions run, and a drop may leave broken references. Other statements may not.
 - `unchecked`: as in SQLite with foreign keys off.
 - "": nothing was said. A drop looks for a copy (`table_copies`), and otherwise cascades with a warning.
+
+From level 11 on, no mode lets the drop of a replaced table run actions, and all other actions warn (`table_drops`).
 """
 
 import logging
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Final
+from weakref import WeakKeyDictionary
 
-from raftlog.core.versions import FINDS_TABLE_COPIES, OBEYS_KEY_PRAGMAS
+from raftlog.core.versions import FINDS_TABLE_COPIES, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
 from raftlog.sqlite import legacy_table_copies
+from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.authorizer import QUERY_WRITES
+from raftlog.sqlite.broken_references import BrokenReferences, broken_references, newly_broken
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas, key_mode, key_modes
-from raftlog.sqlite.sql_text import quoted
 from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
-
-Run = Callable[[str], sqlite3.Cursor]
+from raftlog.sqlite.table_drops import DropId, TableDrops
 
 _log = logging.getLogger(__name__)
 
-_SHOWN_CHARACTERS = 100
 _DEFAULT_MODES = {"on": "on", "off": "unchecked", "unset": ""}
 """The mode for each value of `pragma default_foreign_keys`."""
 
@@ -65,29 +68,38 @@ class ForeignKeys:
         """Whether the mode was chosen up front. A class's own command sends its pragmas as it goes."""
         self._replaced = set[str]()
         """The tables that the current command has dropped or renamed in the mode `off`."""
-        self.warnings = list[tuple[str, str]]()
-        """Each table whose drop has cascaded in the current command without a mode, with the warning."""
+        self._warnings = list[tuple[str, str]]()
+        """At level 10, each table whose drop has cascaded in the current command without a mode, with the warning."""
+        self.replaced_drops: Final = set[DropId]()
+        """The drops that the current command's runs have revealed as replacements. A run that adds one is void."""
+        self._drops: TableDrops | None = None
+        """The drops of the current run; None until the run changes the schema."""
+        self._trial_drops: Final = WeakKeyDictionary[Trial, TableDrops]()
+
+    def watch_drops(self, trial: Trial, replaced: set[DropId]) -> None:
+        self._trial_drops[trial] = TableDrops(self._connection, self._schema, replaced)
 
     def begin_command(self) -> None:
         self.are_suspended = self._may_cascade = False
         self._broken_before = None
+        self.replaced_drops.clear()
 
     def end_command(self) -> None:
         self._cascades, self._copies, self.rebuild_advice = False, None, ""
 
     def begin_attempt(self) -> None:
         """Forget what an earlier run of this command, or an earlier command, has recorded."""
-        self._copies = self._new_default = None
+        self._copies = self._new_default = self._drops = None
         self.mode, self._is_declared = "", False
         self._new_fills.clear()
         self._replaced.clear()
-        self.warnings.clear()
+        self._warnings.clear()
 
     def keep_changes(self) -> None:
         """Remember the setting and fills of a successful command, and log the warnings that no caller has received."""
         if self._new_default is not None:
             self.default_mode = self._new_default
-        for _, warning in self.warnings:
+        for warning in self.pop_warnings():
             _log.warning("%s", warning)
         if self._new_fills or (self.fills and self._rules.changes_schema):
             names = self._schema.table_and_view_names()
@@ -135,8 +147,39 @@ class ForeignKeys:
         return None
 
     def after_drop(self, losses: DropLosses) -> None:
-        if warning := losses.warning():
-            self.warnings.append((losses.table, warning))
+        if warning := losses.warning("or `pragma foreign_keys = on` to run the actions without a warning"):
+            self._warnings.append((losses.table, warning))
+
+    @contextmanager
+    def changing_schema(self, sql: str) -> Iterator[None]:
+        """Surround a statement that may change the schema, to keep or report the rows that refer to a dropped table."""
+        if (drops := self._table_drops()) is None:
+            yield
+            return
+        trial = self._activity.trial
+        self._rules.begin_statement(sql)
+        try:
+            with drops.watch(
+                SqlStatement.of(sql), has_keys=trial.foreign_keys if trial else not self.are_suspended
+            ):
+                yield
+        except sqlite3.Error as error:
+            raise self._connection.explained(error) from error
+
+    def pop_warnings(self, *, after_rollback: bool = False) -> list[str]:
+        """Return the warnings about this command's drops that no caller has received yet."""
+        if self._drops is not None:
+            return self._drops.pop_warnings()
+        if not (warnings := self._warnings):
+            return []
+        self._warnings = []
+        restored = self._schema.table_names() if after_rollback else set()
+        return [warning for table, warning in warnings if table not in restored]
+
+    @property
+    def kept_tables(self) -> list[str]:
+        """The replaced tables whose referring rows this command has kept, so that it must `check_references`."""
+        return [] if self._drops is None else self._drops.kept_tables()
 
     def run_default_pragma(self, sql: str) -> str:
         """Run `pragma default_foreign_keys`, and return a query for its result. Return other statements unchanged."""
@@ -195,6 +238,8 @@ class ForeignKeys:
         elif pragmas.deferred:
             self.defer()
         self._rules.allows_foreign_key_pragmas = True
+        if pragmas.dropped and (drops := self._table_drops()):
+            drops.announce(list(map(SqlStatement.of, all_statements)))
 
     def drops_parent(self, statement: str) -> bool:
         """Return whether a statement drops a table that other tables reference by foreign key."""
@@ -246,6 +291,9 @@ class ForeignKeys:
             return
         copies = self._remaining_copies()
         succeeded = self._replaced | {table for table, copy in copies.items() if copy.is_successor}
+        kept = self.kept_tables
+        if self._drops is not None:
+            succeeded |= self._drops.awaited_tables() - self._schema.table_names()
         try:
             after = {
                 reference: rows
@@ -262,9 +310,16 @@ class ForeignKeys:
         if reason := self._newly_broken(after):
             if copies:
                 reason += f"; {self._advice_for(copies)}"
-            elif self._may_cascade and not self.mode:
+            elif self._may_cascade and self.are_suspended and not self.mode:
                 self._cascades = True
                 raise NeedsOwnTransaction
+            elif kept := [
+                table for table in kept if any(table.lower() == each.parent.lower() for each in after)
+            ]:
+                reason += (
+                    f"; the drop of {kept[0]} has kept the referring rows, because a rename replaces that table: "
+                    "rename a table with all their keys after the drop, or delete those rows first"
+                )
             raise sqlite3.IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
 
     @property
@@ -275,6 +330,16 @@ class ForeignKeys:
     def _inherited_mode(self) -> str:
         """The mode without a pragma. A migration belongs to its class, and means the same in every database."""
         return "" if self._activity.is_migrating else self.default_mode
+
+    def _table_drops(self) -> TableDrops | None:
+        """Return the drops of the running command or dry run, or None if its feature level does not watch drops."""
+        if not self._activity.in_command:
+            return None
+        if (trial := self._activity.trial) is not None:
+            return self._trial_drops.get(trial)
+        if self._drops is None and self._connection.agreed_level >= KEEPS_REBUILT_TABLES:
+            self._drops = TableDrops(self._connection, self._schema, self.replaced_drops)
+        return self._drops
 
     def _set_mode(self, mode: str) -> None:
         self.mode = "unchecked" if (mode, self._inherited_mode) == ("off", "unchecked") else mode
@@ -314,6 +379,9 @@ class ForeignKeys:
             if self.mode != "on" and table in self._schema.table_names():
                 self._replaced.add(table)
             return None
+        drops = self._table_drops()
+        if drops and drops.is_replaced(SqlStatement.of(sql)):
+            return None
         if finds_copies and self._copies is not None:
             self._activity.require_own_transaction()
             self._connection.raise_limits(migration=True)
@@ -322,16 +390,19 @@ class ForeignKeys:
             find = find_copy if self._has_modes else legacy_table_copies.find_copy
             if copy := find(self._connection.execute_anew, table, filled, self._rules.shadow_tables):
                 self._copies[table] = copy
-        return DropLosses(self._connection, table) if is_parent and not self.are_suspended else None
+        return (
+            DropLosses(self._connection, table) if is_parent and not (self.are_suspended or drops) else None
+        )
 
     def _advice_for(self, copies: Mapping[str, TableCopy]) -> str:
         return advice_for(copies) if self._has_modes else legacy_table_copies.advice_for(copies)
 
-    def _broken_references(self, unchanged: Collection[str]) -> "BrokenReferences":
+    def _broken_references(self, unchanged: Collection[str]) -> BrokenReferences:
         # Below level 10, a key that is not UTF-8 has faulted its command, and a replay must reproduce that.
-        return broken_references(self._connection.execute_anew, unchanged, binary_keys=self._has_modes)
+        binary_keys = self._has_modes or self._drops is not None
+        return broken_references(self._connection.execute_anew, unchanged, binary_keys=binary_keys)
 
-    def _newly_broken(self, after: "BrokenReferences") -> str:
+    def _newly_broken(self, after: BrokenReferences) -> str:
         before = self._broken_before or {}
         if self.mode == "off" or self._replaced:
             # The later steps of a migration inherit what its drop has broken: they copy rows whose parent is missing,
@@ -372,92 +443,3 @@ class ForeignKeys:
             for table, copy in self._copies.items()
             if table not in tables and copy.name.lower() in tables
         }
-
-
-class Reference(NamedTuple):
-    """A foreign key value whose parent row does not exist."""
-
-    table: str
-    parent: str = ""
-    key: tuple[str | None, ...] = ()
-    """The key's values as text, since a rebuild may change column types. Empty for a table WITHOUT ROWID."""
-    error: str = ""
-    """SQLite's error message if the parent table has no matching unique columns."""
-
-
-BrokenReferences = Mapping[Reference, list[int | None]]
-"""The rowids of the rows with each broken reference. Rowids may change when a table is rebuilt."""
-
-
-def broken_references(
-    run: Run, unchanged: Collection[str] = (), *, binary_keys: bool = True
-) -> BrokenReferences:
-    """Return all broken references, except those between two `unchanged` tables (named in lower case).
-
-    Without `binary_keys`, a key that is not UTF-8 raises `sqlite3.OperationalError`.
-    """
-    broken = dict[Reference, list[int | None]]()
-    pairs = run(
-        """select distinct t.name, k."table" from sqlite_schema t, pragma_foreign_key_list(t.name) k
-        where t.type = 'table' order by 1"""
-    ).fetchall()
-    for table in dict.fromkeys(
-        table for table, parent in pairs if not {table.lower(), parent.lower()} <= set(unchanged)
-    ):
-        for reference, row in _broken_in_table(run, table, binary_keys=binary_keys):
-            broken.setdefault(reference, []).append(row)
-    return broken
-
-
-def newly_broken(before: BrokenReferences, after: BrokenReferences) -> str:
-    """Describe a reference that is broken in `after` but was not in `before`. Return "" if there is none."""
-    for reference, rows in after.items():
-        already_broken = before.get(reference, [])
-        if len(rows) > len(already_broken):
-            row = next((row for row in rows if row not in already_broken), None)
-            row_text = "a row" if row is None else f"row {row}"
-            key = (
-                f"({', '.join(map(str, reference.key))[:_SHOWN_CHARACTERS]}) of "
-                if reference.key
-                else "a row of "
-            )
-            return (
-                reference.error
-                or f"{row_text} of {reference.table} refers to {key}{reference.parent}, which is missing"
-            )
-    return ""
-
-
-def _broken_in_table(run: Run, table: str, *, binary_keys: bool) -> Iterator[tuple[Reference, int | None]]:
-    """Yield each broken reference of a table with the rowid of its row."""
-    try:
-        violations = run(f"pragma foreign_key_check({quoted(table)})").fetchall()
-    except sqlite3.OperationalError as error:
-        if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
-            raise
-        yield Reference(table, error=str(error)), None
-        return
-    yield from ((Reference(table, parent), None) for _, row, parent, _ in violations if row is None)
-    name = quoted(table, "'")
-    for number, parent in sorted(
-        {(number, parent) for _, row, parent, number in violations if row is not None}
-    ):
-        columns = run(f'select "from" from pragma_foreign_key_list({name}) where id = {number} order by seq')
-        key = ", ".join(
-            f"cast(r.{quoted(column)} as {'blob' if binary_keys else 'text'})" for (column,) in columns
-        )
-        for row, *values in run(
-            f"select c.rowid, {key} from pragma_foreign_key_check({name}) c"
-            f" join {quoted(table)} r on r._rowid_ = c.rowid where c.fkid = {number}"
-        ):
-            yield Reference(table, parent, tuple(map(_key_text, values))), row
-
-
-def _key_text(value: bytes | str | None) -> str | None:
-    """Return a key's value as text, or as an SQL literal if it is not UTF-8."""
-    if not isinstance(value, bytes):
-        return value
-    try:
-        return value.decode()
-    except UnicodeDecodeError:
-        return f"x'{value.hex()}'"

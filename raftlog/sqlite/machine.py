@@ -12,12 +12,13 @@ import sys
 import weakref
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, ClassVar
 
 import xxhash
 
-from raftlog.core.versions import LEVEL, PROGRAM_FUNCTIONS
+from raftlog.core.versions import LEVEL, OBEYS_KEY_PRAGMAS, PROGRAM_FUNCTIONS
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
@@ -348,12 +349,13 @@ class SqlMachine(Machine):
         if self._database is not None:
             self._run_migrations(version, self._feature_level)
             return
-        # Logs of every level start from the initial state, so the first level's rules hold wherever they succeed.
+        # Logs of every level start from the initial state, so the earliest rules that succeed hold.
         self._database = self._open_database()
-        try:
-            self._run_migrations(version, 0)
-        except (sqlite3.IntegrityError, sqlite3.OperationalError):
-            self._run_migrations(version, LEVEL)
+        for level in (0, OBEYS_KEY_PRAGMAS):
+            with suppress(sqlite3.IntegrityError, sqlite3.OperationalError):
+                self._run_migrations(version, level)
+                return
+        self._run_migrations(version, LEVEL)
 
     def _run_migrations(self, version: int, level: int) -> None:
         database = self.db

@@ -6,11 +6,12 @@ Clients use it to send a dump or script, and `Database.script` uses it for a scr
 
 import re
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from raftlog.sqlite import tokenizer
 from raftlog.sqlite.classifier import SqlStatement
+from raftlog.sqlite.replacements import Replacement, replacements
 from raftlog.sqlite.sql_text import quoted
 
 _NEWER_LITERAL = re.compile(
@@ -138,13 +139,26 @@ class SqlScript:
         commands = [script.add(statement) for statement in statements]
         return foreign_key_pragmas(steps[0].text for steps in commands if len(steps) == 1).off
 
-    def add(self, statement: str) -> list[ScriptStep]:
-        """Add the next statement. Return the steps of a command if one is now complete, otherwise an empty list."""
+    @staticmethod
+    def replacements(statements: Sequence[str]) -> list[Replacement]:
+        """Return the indexes of each `drop table` and of the rename that replaces the table, unless rolled back."""
+        if not any(SqlStatement.of(statement).new_table_name for statement in statements):
+            return []
+        script = SqlScript(whole=True)
+        for statement in statements:
+            script.add(statement)
+        return list(replacements((number - 1, SqlStatement.of(text)) for number, text in script.rest()))
+
+    def add(self, statement: str, *, with_next: bool = False) -> list[ScriptStep]:
+        """Add the next statement. Return the steps of a command if one is now complete, otherwise an empty list.
+
+        `with_next` puts the statement into the same command as the next statement.
+        """
         self._number += 1
         begun = bool(self._savepoints)
         self._add_step(ScriptStep(self._number, readable(statement)))
         self._ended = begun and not self._savepoints
-        return [] if self._savepoints or self._keys_are_off or self._whole else self.rest()
+        return [] if self._savepoints or self._keys_are_off or self._whole or with_next else self.rest()
 
     def foreign_keys_at(self, number: int) -> str:
         """Return `on` or `off` as `pragma foreign_keys` was last set before statement `number`, or ""."""

@@ -16,7 +16,9 @@ from raftlog.core.versions import IGNORES_STATEMENT_CACHE, SETS_SQL_HEADER, SQL_
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite import sql_text
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
+from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
+from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.errors import NotReplicable, TooManySteps
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.row_ids import RowIds
@@ -45,6 +47,7 @@ UNCOUNTED_STEPS: Final = 10 * STEPS_PER_CHECK
 """Steps up to which prepared statements are reused. Their step counters carry over, so the count is inexact."""
 _ROW_VERBS = frozenset(("select", "values", "with", "insert", "update", "delete", "replace"))
 _MIGRATION_VERBS = frozenset(("create", "alter", "drop", "reindex"))
+_SCHEMA_VERBS = _MIGRATION_VERBS | {"analyze"}
 _BINDING_ERRORS = (
     sqlite3.ProgrammingError, sqlite3.InterfaceError, sqlite3.DataError, ValueError, OverflowError, BufferError
 )  # fmt: skip
@@ -176,6 +179,20 @@ class Statements:
 
     def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
         losses = self._foreign_keys.before_statement(sql)
+        if self._rules.is_query or not _may_change_schema(sql):
+            return self._execute(sql, parameters, losses)
+        with self._foreign_keys.changing_schema(sql):
+            return self._execute(sql, parameters, losses)
+
+    def execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
+        if self._rules.is_query or not _may_change_schema(sql):
+            return self._execute_many(sql, parameters)
+        with self._foreign_keys.changing_schema(sql):
+            return self._execute_many(sql, parameters)
+
+    def _execute(
+        self, sql: str, parameters: Sequence[Value] | dict[str, Value], losses: DropLosses | None
+    ) -> Cursor:
         if "default_foreign_keys" in (lower := str.lower(sql)):
             sql = self._foreign_keys.run_default_pragma(sql)
         elif "application_id" in lower and self._reads_application_id(sql):
@@ -207,7 +224,7 @@ class Statements:
             )
         return cursor
 
-    def execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
+    def _execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
         cursor = self._cursor(
             RowByRowCursor
             if self._connection.same_on_all_builds and self._connection.classifier().of(sql).needs_single_rows
@@ -324,6 +341,11 @@ class Statements:
         ):
             self._rules.fatal_error = reason
             raise NotReplicable(reason)
+
+
+def _may_change_schema(sql: object) -> bool:
+    # A value that is no text must fail with the same message at every feature level.
+    return isinstance(sql, str) and SqlStatement.of(sql).verb in _SCHEMA_VERBS
 
 
 def _bind_by_name(sql: str, parameters: Any) -> tuple[str, Any]:

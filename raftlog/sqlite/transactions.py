@@ -323,18 +323,25 @@ class Transactions:
             self._connection.reset_limits()
             if self._foreign_keys.are_suspended:
                 self._connection.raise_limits(migration=True)
+            replaced = len(self._foreign_keys.replaced_drops)
             try:
                 value = self._run_work(work)
             except Exception:
                 self._restart_if_count_inexact()
+                self._restart_if_more_replaced(replaced)
                 raise
             self._restart_if_count_inexact()
+            self._restart_if_more_replaced(replaced)
             if fails(value):
                 return value
             self._raise_fatal_error()
             if self._connection.raw.in_transaction:
                 if self._foreign_keys.are_suspended:
                     self._foreign_keys.check_references(tables - self._rules.touched_names)
+                elif self._foreign_keys.kept_tables:
+                    self._foreign_keys.check_references(
+                        self._schema.table_names() - self._rules.touched_names
+                    )
                 self._commit_own_transaction()
             self.time = self._rules.context.log_time
             return value
@@ -371,6 +378,11 @@ class Transactions:
             and not self._recounting
         ):
             self._recounting = True
+            raise NeedsOwnTransaction
+
+    def _restart_if_more_replaced(self, known: int) -> None:
+        """Restart the command if it has replaced a table whose drop ran foreign key actions."""
+        if len(self._foreign_keys.replaced_drops) > known:
             raise NeedsOwnTransaction
 
     def _raise_fatal_error(self) -> None:

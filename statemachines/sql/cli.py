@@ -253,7 +253,7 @@ class Shell:
             self._runner = self._new_runner(self._runner.foreign_keys)
         try:
             for at in commands:
-                self._runner.run(parts[next_part:at], more=True)
+                self._runner.run(parts[next_part:at], more=True, upcoming=parts[at + 1 :])
                 self.command(_words(parts[at]))
                 next_part = at + 1
             answers = self._runner.run(parts[next_part:], more=typed)

@@ -121,7 +121,7 @@ class Rows(msgspec.Struct, array_like=True):
 
     @property
     def warnings(self) -> list[str]:
-        """Which tables lost how many rows, if the statement dropped a table without `pragma foreign_keys`."""
+        """Which tables lost how many rows, if the statement dropped a table that they refer to."""
         return self.types[len(self.columns) :]  # a new field would change the recorded results of old logs
 
 
@@ -143,7 +143,8 @@ class Sql(LinkedTables):
 
         If the statements include `pragma foreign_keys = off` or rebuild a table, foreign keys are checked only at
         the end, and no foreign key actions run. Dropping a table permanently does run actions such as `on delete
-        cascade`, and reports them in `Rows.warnings`. After `pragma foreign_keys`, a drop acts as in SQLite.
+        cascade`, and reports them in `Rows.warnings`. After `pragma foreign_keys`, a drop acts as in SQLite,
+        except that a table which a rename replaces never loses its referring rows.
         """
         self._apply_foreign_key_pragmas(statements)
         return self._run(statements)

@@ -73,6 +73,18 @@ _MAX_LOG_BYTES = 1 << 30
 _CHANGES_PER_CHECK = 1000
 """The number of commands between two checks of the write-ahead log's size."""
 _MIN_WAITERS_TO_BATCH = 2
+_REPLACEMENTS_LEVEL = 11
+"""The feature level from which the drop of a replaced table runs no actions, even with foreign keys on."""
+
+
+class _ActionsSeen(Exception):
+    """A rebuild cannot take back foreign key actions, because the client has a result that depends on them."""
+
+    def __init__(self, step: Step) -> None:
+        super().__init__(
+            f"rebuilding a table takes back foreign key actions, but the result of `{step.sql.strip():.100}` has "
+            "depended on them: run that statement later, or send `pragma foreign_keys = off` before the transaction"
+        )
 
 
 class _OpenTransaction:
@@ -87,6 +99,7 @@ class _OpenTransaction:
         "has_background_query",
         "is_light",
         "is_writing",
+        "replaced_drops",
         "revision",
         "runner",
         "steps",
@@ -115,6 +128,8 @@ class _OpenTransaction:
         self.runner: StepRunner | None = None
         self.dry_run: Any = None
         """The opaque handle of the transaction's dry run in `Database`, or None before the first write."""
+        self.replaced_drops = set[tuple[str, int]]()
+        """What the transaction's dry runs have found out: see `Database.watch_drops`."""
 
 
 class OpenTransactions:
@@ -195,7 +210,7 @@ class OpenTransactions:
             if answer.ended and not options.keeps_lock:
                 self.end(transaction.id)
             return answer, is_unconfirmed
-        except TooMuchTemporaryData as error:
+        except (TooMuchTemporaryData, _ActionsSeen) as error:
             self.end(transaction.id)
             return StepAnswer(None, [], -1, 0, Failure("OperationalError", str(error)), ended=True), False
         except Outdated:
@@ -397,6 +412,7 @@ class OpenTransactions:
         self._reading_current.pop(txn, None)
         txn.has_background_query = False
         txn.db = txn.runner = txn.dry_run = None
+        txn.replaced_drops.clear()
 
     # -- writing
 
@@ -406,7 +422,7 @@ class OpenTransactions:
         # A transaction that rebuilds a referenced table must keep the rows that refer to it. The `drop table` does not
         # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
         # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
-        # None of this applies if the program has turned foreign keys on.
+        # Foreign keys that the program has turned on stay on, and only the drop of a replaced table runs no actions.
         drops_parent = False
         if (
             txn.transaction.foreign_keys
@@ -417,7 +433,12 @@ class OpenTransactions:
             drops_parent = self._in_dry_run(txn, partial(db.drops_parent, step.sql))
             if self._in_dry_run(txn, partial(db.rebuilds_parent, earlier_sql, step.sql)):
                 _turn_foreign_keys_off(txn)
+                self._repeat_for_rebuild(txn)
+        self._resume_dry_run(txn)
+        replaced = len(txn.replaced_drops)
         answer = self._in_dry_run(txn, partial(self._run_step, txn, step))
+        if len(txn.replaced_drops) > replaced:
+            self._repeat_for_rebuild(txn)
         if drops_parent and answer.failure is not None and txn.transaction.foreign_keys:
             txn.steps.pop()
             _turn_foreign_keys_off(txn)
@@ -432,16 +453,37 @@ class OpenTransactions:
 
     def _in_dry_run(self, txn: _OpenTransaction, work: Callable[[], T]) -> T:
         """Run `work` in a transaction's dry run. If the dry run was rolled back, replay its statements first."""
+        self._resume_dry_run(txn)
+        return self._db.run_trial(txn.dry_run, work, limits_files=True)
+
+    def _resume_dry_run(self, txn: _OpenTransaction) -> None:
         db = self._db
-        if not db.is_on_trial(txn.dry_run):
-            if self._pipeline and txn.transaction.mode != "concurrent":
-                txn.dry_run = self._pipeline.begin_dry_run()
-            else:
-                txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
-            txn.runner = self._new_runner(db, txn, reads=False)
-            if txn.steps:
-                db.run_trial(txn.dry_run, partial(self._replay, txn))
-        return db.run_trial(txn.dry_run, work, limits_files=True)
+        if db.is_on_trial(txn.dry_run):
+            return
+        if self._pipeline and txn.transaction.mode != "concurrent":
+            txn.dry_run = self._pipeline.begin_dry_run()
+        else:
+            txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
+        if self._level >= _REPLACEMENTS_LEVEL:
+            db.watch_drops(txn.dry_run, txn.replaced_drops)
+        txn.runner = self._new_runner(db, txn, reads=False)
+        if not txn.steps:
+            return
+        replaced = len(txn.replaced_drops)
+        changed = db.run_trial(txn.dry_run, partial(txn.runner.first_changed, txn.steps))
+        if len(txn.replaced_drops) > replaced:
+            txn.dry_run = None
+            self._resume_dry_run(txn)
+        elif changed is not None:
+            raise Outdated(changed)
+
+    def _repeat_for_rebuild(self, txn: _OpenTransaction) -> None:
+        """Replay the open dry run with fewer foreign key actions. No retry could avoid a difference in a result."""
+        txn.dry_run = None
+        try:
+            self._resume_dry_run(txn)
+        except Outdated as error:
+            raise _ActionsSeen(txn.steps[error.statement]) from None
 
     # -- shared by reads and writes
 

@@ -70,6 +70,8 @@ class ScriptRunner:
         self._with_ids = with_ids
         self._script = SqlScript(foreign_keys=foreign_keys)
         self._count = 0
+        self._marked_drops = dict[int, str]()
+        """The text to send for each drop of a table that the script replaces, by the statement's number."""
         self.notes: list[str] = []
         self.last_completed = 0
         """The number of the last statement that ran."""
@@ -86,8 +88,10 @@ class ScriptRunner:
         """`on` or `off`, as `pragma foreign_keys` was last set, or ""."""
         return self._script.foreign_keys_at(self._count + 1)
 
-    def run(self, statements: list[str], *, more: bool) -> list[Rows]:
+    def run(self, statements: list[str], *, more: bool, upcoming: Sequence[str] = ()) -> list[Rows]:
         """Run statements and return their results. With `more`, a transaction may stay open for the next call.
+
+        `upcoming` is the rest of the script, whose renames may replace the tables that these statements drop.
 
         Raises:
             StatementRejected: a command failed and changed nothing.
@@ -108,12 +112,15 @@ class ScriptRunner:
                 pragmas=Database.HEADER_PRAGMAS,
                 foreign_keys=self.foreign_keys,
             )
+        joined = self._plan_replacements(statements, upcoming)
         self._count += len(statements)
         answers, at = list[Rows](), 0
         while at < len(statements):
             end = self._end_of_batch(statements, at)
             commands = deque[Steps](
-                steps for statement in statements[at:end] if (steps := self._script.add(statement))
+                steps
+                for index in range(at, end)
+                if (steps := self._script.add(statements[index], with_next=index in joined))
             )
             at = end
             while commands:
@@ -129,6 +136,25 @@ class ScriptRunner:
                         raise
                     return answers + self._run_together(waiting, later, rejection)
         return answers if more and self.is_open else answers + self._finish()
+
+    def _plan_replacements(self, statements: Sequence[str], upcoming: Sequence[str]) -> set[int]:
+        """Mark the drops of replaced tables. Return the indexes of statements that share a command with the next."""
+        joined = set[int]()
+        if all(SqlStatement.of(text).verb != "drop" for text in statements):
+            return joined
+        for replacement in SqlScript.replacements([*statements, *upcoming]):
+            drop, rename = replacement.drop, replacement.rename
+            if drop >= len(statements):
+                continue
+            self._marked_drops[self._count + drop + 1] = replacement.marked(statements[drop])
+            span = statements[drop : rename + 1]
+            if (
+                rename < len(statements)
+                and _size(span) <= _MAX_JOINED_BYTES
+                and not any(map(_sets_foreign_keys, span))
+            ):
+                joined.update(range(drop, rename))
+        return joined
 
     def _end_of_batch(self, statements: Sequence[str], begin: int) -> int:
         """Return the end index of the run of statements from `begin` that can be batched without changing results."""
@@ -266,7 +292,7 @@ class ScriptRunner:
                 mode = wanted
                 request.append(Statement(f"pragma foreign_keys = {mode}"))
             places.append(len(request))
-            request.append(Statement(text))
+            request.append(Statement(self._marked_drops.get(number, text)))
         try:
             answers = self._client.call(Sql.execute, [*request, *settings])
         except SqlError as error:

@@ -63,18 +63,8 @@ Target = Location | BlockingCalls
 
 _COLUMN_TYPE = re.compile(r"\[([^][]*)\]")
 _ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE", "CONCURRENT")
-_NON_DML_VERBS = (
-    "",
-    "select",
-    "values",
-    "begin",
-    "commit",
-    "end",
-    "rollback",
-    "savepoint",
-    "release",
-    "pragma",
-)
+_CONTROL_VERBS = ("begin", "commit", "end", "rollback", "savepoint", "release", "pragma")
+_NON_DML_VERBS = ("", "select", "values", *_CONTROL_VERBS)
 """First words of the statements that `executemany` rejects."""
 _DEFAULT_TIMEOUT = 30.0
 _RESPONSE_SECONDS = 0.25
@@ -970,21 +960,21 @@ def classify(sql: str) -> StatementInfo:
 
 
 def _with_rebuilds_together(statements: Sequence[str]) -> list[list[str]]:
-    """Group a script's statements from each `drop table` to the rename that replaces the table. Others stay single."""
-    groups, dropped = list[list[str]](), dict[str, int]()
-    for sql in statements:
-        groups.append([sql])
-        match (statement := SqlStatement.of(sql)).words:
-            case ("drop", "table", *_):
-                dropped[statement.table] = len(groups) - 1
-            case ("alter", "table", *_, "rename", "to", name) if name in dropped:
-                start = dropped.pop(name)
-                groups[start:] = [[text for group in groups[start:] for text in group]]
-                dropped = {table: min(at, start) for table, at in dropped.items()}
-            case ("begin" | "commit" | "end" | "rollback" | "savepoint" | "release" | "pragma", *_):
-                dropped.clear()
-            case _:
-                pass
+    """Mark the drop of each table that a script replaces, and group the statements from there to the rename.
+
+    Other statements stay single, and so do those of a rebuild that has transaction control or pragmas in its middle.
+    """
+    texts, joined = list(statements), set[int]()
+    for replacement in SqlScript.replacements(statements):
+        drop, rename = replacement.drop, replacement.rename
+        texts[drop] = replacement.marked(texts[drop])
+        if not any(Database.verb(sql) in _CONTROL_VERBS for sql in texts[drop:rename]):
+            joined.update(range(drop, rename))
+    groups = list[list[str]]()
+    for at, sql in enumerate(texts):
+        if at - 1 not in joined:
+            groups.append([])
+        groups[-1].append(sql)
     return groups
 
 

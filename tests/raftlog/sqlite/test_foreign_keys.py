@@ -1,4 +1,4 @@
-"""`drop table` obeys what its caller said about foreign keys, and otherwise warns of the rows that it removes."""
+"""`drop table` obeys what its caller said about foreign keys, and warns of the rows that it removes."""
 
 import sqlite3
 from contextlib import closing, nullcontext
@@ -72,12 +72,21 @@ ENTRANCES = {
 }
 
 
+def expected_warning(entrance, *, has_losses):
+    is_issued = has_losses and entrance in ("driver", "transaction")
+    return pytest.warns(RuntimeWarning, match=LOSSES) if is_issued else nullcontext()
+
+
 @pytest.mark.parametrize("entrance", ENTRANCES)
-@pytest.mark.parametrize("script", SCRIPTS)
-@pytest.mark.parametrize("value", ["on", "off"])
+@pytest.mark.parametrize(
+    "value, script",
+    [("off", script) for script in SCRIPTS]
+    + [("on", script) for script in ("plain", "saved", "replace", "renamed")],
+)
 def test_a_drop_after_the_pragma_acts_as_in_sqlite(client, entrance, script, value):
     pragma = f"pragma foreign_keys = {value};"
-    ENTRANCES[entrance](client, pragma, SCRIPTS[script])
+    with expected_warning(entrance, has_losses=value == "on"):
+        ENTRANCES[entrance](client, pragma, SCRIPTS[script])
     with closing(sqlite3.connect(":memory:")) as original:
         original.executescript(f"{SCHEMA}; {pragma} {SCRIPTS[script]}")
         assert counts(client) == original.execute(COUNTS).fetchone()
@@ -94,7 +103,8 @@ def test_the_setting_speaks_for_callers_without_a_pragma(client, entrance, value
     client.replicas[0] = Sql()
     client.replicas[0].db.replace(chunks)
     assert connect(client).execute("pragma foreign_keys").fetchone() == (value == "on",)
-    ENTRANCES[entrance](client, pragma, LOSSY_REBUILD)
+    with expected_warning(entrance, has_losses=expected == LOST):
+        ENTRANCES[entrance](client, pragma, SCRIPTS["saved"])
     assert counts(client) == expected
 
 
@@ -175,6 +185,27 @@ def test_a_result_of_level_9_keeps_its_bytes(client):
     assert result.body == msgspec.msgpack.encode([[[], [], 0, 0, []]])
 
 
+@pytest.mark.parametrize("script", [DROP, REBUILD, LOSSY_REBUILD])
+def test_a_drop_of_level_10_cascades_in_silence_after_the_pragma(client, script):
+    call = encode_call(Sql.execute, [Statement(f"pragma foreign_keys = on; {script}")])
+    [[*_, warnings]] = msgspec.msgpack.decode(client.machine.apply(call, Context(level=10)).body)
+    assert (warnings, counts(client)) == ([], LOST)
+
+
+def test_the_warning_of_level_10_keeps_its_text(client):
+    result = client.machine.apply(encode_call(Sql.execute, [Statement(DROP)]), Context(level=10))
+    assert result.body.endswith(
+        b"such rows, or `pragma foreign_keys = on` to run the actions without a warning"
+    )
+
+
+def test_an_initial_state_that_needs_level_10_stays_the_same():
+    class Seeded(SqlMachine):
+        migrations = (f"pragma foreign_keys = on; {SCHEMA}; {LOSSY_REBUILD}",)
+
+    assert Seeded().db.execute(COUNTS).fetchone() == LOST
+
+
 class Blog(SqlMachine):
     migrations = (SCHEMA,)
 
@@ -185,14 +216,14 @@ class Blog(SqlMachine):
 
 
 @pytest.mark.parametrize("value, expected", [("", LOST), ("= on", LOST), ("= off", KEPT)])
-def test_a_command_of_a_class_obeys_the_pragma_or_logs_its_losses(caplog, value, expected):
+def test_a_command_of_a_class_obeys_the_pragma_and_logs_its_losses(caplog, value, expected):
     blog = Blog()
     blog.run(f"pragma foreign_keys {value}; {DROP}")
     assert blog.db.execute(COUNTS).fetchone() == expected
-    assert (LOSSES in caplog.text) == (not value)
+    assert (LOSSES in caplog.text) == (expected == LOST)
 
 
-@pytest.mark.parametrize("level", [9, 10])
+@pytest.mark.parametrize("level", [9, 10, 11])
 @pytest.mark.parametrize("value, script", [("on", REBUILD), ("off", DROP)])
 def test_a_migration_obeys_the_pragma_from_level_10_on(level, value, script):
     class Newer(SqlMachine):

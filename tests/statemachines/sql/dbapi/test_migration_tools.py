@@ -1,4 +1,4 @@
-"""With either `pragma foreign_keys`, migration tools leave the same rows as on `sqlite3`."""
+"""With either `pragma foreign_keys`, migration tools leave the same rows as on `sqlite3`, or keep more."""
 
 import sqlite3
 from contextlib import closing, nullcontext
@@ -88,14 +88,28 @@ def rows_after_each_step(connection, tool, value):
             yield {name: connection.execute(f"select * from {name}").fetchall() for (name,) in tables}
 
 
-@pytest.mark.filterwarnings("error:drop table", "ignore:pandas only supports SQLAlchemy")
-@pytest.mark.parametrize("value", ["on", "off"])
-@pytest.mark.parametrize("tool", TOOLS)
-def test_a_migration_leaves_the_same_rows_as_on_sqlite3(tool, value):
+ATOMIC_REBUILDS = ("alembic", "peewee in a transaction")
+
+
+@pytest.mark.filterwarnings("ignore:pandas only supports SQLAlchemy")
+@pytest.mark.parametrize(
+    "tool, value",
+    [(tool, "off") for tool in TOOLS] + [(tool, "on") for tool in TOOLS if tool not in ATOMIC_REBUILDS],
+)
+def test_a_migration_leaves_the_same_rows_as_on_sqlite3(tool, value, recwarn):
     expected = list(rows_after_each_step(sqlite3.connect(":memory:"), tool, value))
     assert list(rows_after_each_step(connect(LocalClient(replicas=1)), tool, value)) == expected
+    assert any("post lost 2 rows" in str(each.message) for each in recwarn) == (value == "on")
 
 
+@pytest.mark.filterwarnings("error:drop table")
+@pytest.mark.parametrize("tool", ATOMIC_REBUILDS)
+def test_a_rebuild_in_a_transaction_keeps_the_rows_with_foreign_keys_on(tool):
+    expected = next(rows_after_each_step(sqlite3.connect(":memory:"), tool, "off"))
+    assert next(rows_after_each_step(connect(LocalClient(replicas=1)), tool, "on")) == expected
+
+
+@pytest.mark.filterwarnings("ignore:drop table")
 @pytest.mark.parametrize("said", ["", "pragma foreign_keys = on"])
 def test_restoring_the_value_that_was_read_does_not_change_what_a_rebuild_keeps(said):
     def posts_after_rebuild(connection):
@@ -107,7 +121,8 @@ def test_restoring_the_value_that_was_read_does_not_change_what_a_rebuild_keeps(
                 connection.execute(f"pragma foreign_keys = {value}")
             connection.executescript("""
                 begin; create table new (id integer primary key, name, age); insert into new select * from person;
-                drop table person; alter table new rename to person; commit
+                drop table person; create table person (id integer primary key, name, age);
+                insert into person select * from new; commit
             """)
             return connection.execute("select * from post").fetchall()
 
