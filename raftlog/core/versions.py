@@ -137,7 +137,7 @@ STORES_WHOLE_ROWS = 11
 REMEMBERS_ROLLBACKS = 11
 """The first level at which sessions and idempotency keys store whether a command with a fault was rolled back."""
 KEEPS_REBUILT_TABLES = 11
-"""The first level at which dropping a table and renaming another to its name keeps the referring rows."""
+"""The first level at which a table that a rename replaces keeps its referring rows, and all other drops warn."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -207,9 +207,7 @@ def test_a_script_without_a_pragma_needs_no_table_that_looks_like_a_copy(copy):
 
 def test_a_later_command_warns_if_its_rename_leaves_references_broken():
     client = loaded()
-    assert not in_shell(
-        client, ["delete from fresh where id = 2", DROP], upcoming=[".tables", RENAME]
-    )
+    assert not in_shell(client, ["delete from fresh where id = 2", DROP], upcoming=[".tables", RENAME])
     [note] = in_shell(client, [RENAME])
     assert "row 2 of post refers to (2) of person" in note
     assert posts(client) == 2

@@ -71,6 +71,18 @@ def follow(client: LocalClient, *tables: str, name: str = "mailer") -> Changes:
     return stream
 
 
+def test_a_rebuild_with_foreign_keys_on_changes_no_referring_row(client: LocalClient) -> None:
+    run(client, "create table child (id references t on delete cascade); insert into child values (1), (2)")
+    stream = follow(client, "t", "child")
+    with connect(client, foreign_keys="on", autocommit=False) as connection:
+        connection.execute("create table fresh (id integer primary key)")
+        connection.execute("insert into fresh select id from t")
+        connection.execute("drop table t")
+        connection.execute("alter table fresh rename to t")
+        connection.execute("delete from t where id = 2")
+    assert rest(stream) == [((2,), None), ((2,), None)]
+
+
 def test_changes_come_with_the_row_before_and_after(client: LocalClient) -> None:
     stream = follow(client)
     run(

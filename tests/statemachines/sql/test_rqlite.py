@@ -69,7 +69,7 @@ def test_a_node_answers_as_rqlite_does(url):
 @pytest.mark.parametrize(
     "option, kept", [("", 0), ("foreign_keys=on", 0), ("foreign_keys=off&transaction", 1)]
 )
-def test_a_drop_obeys_the_request_or_warns(url, option, kept):
+def test_a_drop_obeys_the_request_and_warns(url, option, kept):
     def call(*statements, option=""):
         return json.loads(fetch(f"{url}/db/execute?{option}", list(statements))[1])
 
@@ -80,7 +80,7 @@ def test_a_drop_obeys_the_request_or_warns(url, option, kept):
     assert fetch(f"{url}/db/execute?foreign_keys=of", ["drop table poll"])[0] == 400
     response = call("drop table poll", option=option)
     assert response["results"] == [{}]
-    assert ("vote lost 1 row" in str(response.get("warnings"))) == (not option)
+    assert ("vote lost 1 row" in str(response.get("warnings"))) == (not kept)
     assert call("select count(*) from vote", "drop table vote")["results"][0]["values"] == [[kept]]
 
 

@@ -153,7 +153,7 @@ def test_an_unknown_mode_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("option, kept", [("", 0), ("?foreign_keys=on", 0), ("?foreign_keys=off", 1)])
-async def test_a_drop_obeys_the_url_or_warns(
+async def test_a_drop_obeys_the_url_and_warns(
     client: WaitingClient, recwarn: pytest.WarningsRecorder, option: str, kept: int
 ) -> None:
     connect(client).executescript("""
@@ -165,4 +165,4 @@ async def test_a_drop_obeys_the_url_or_warns(
         await db.execute(text("drop table poll"))
     await engine.dispose()
     assert connect(client).execute("select count(*) from vote").fetchone() == (kept,)
-    assert any("vote lost 1 row" in str(warning.message) for warning in recwarn) == (not option)
+    assert any("vote lost 1 row" in str(warning.message) for warning in recwarn) == (not kept)
