@@ -30,7 +30,7 @@ from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.applying.workspace import Workspace
 from raftlog.machine.division import NotDivisible, why_not_divisible
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.naming import default_name, spec_of_class
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, StreamReader, with_head
@@ -155,7 +155,9 @@ def _local_failures(target: Path) -> Iterator[None]:
     try:
         yield
     except LocalFailure as error:
-        raise CannotWrite(f"cannot write {target}: {error}: check the disk and its free space") from error
+        raise CannotWrite(
+            with_disk_remedy(f"cannot write {target}: {error}", ": check the disk and its free space")
+        ) from error
 
 
 def _begin(

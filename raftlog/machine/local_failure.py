@@ -1,5 +1,10 @@
 """`LocalFailure`, with which a state machine stops its replica instead of returning a result."""
 
+from typing import Final
+
+LIBRARY_REMEDY: Final = "check this node's SQLite library (`raftlog docs installing`)"
+"""Part of the text of a failure that does not point to the disk. Failures pass between threads as text."""
+
 
 class LocalFailure(BaseException):
     """A resource of this node, such as its disk, failed during a command that is not at fault.
@@ -9,3 +14,8 @@ class LocalFailure(BaseException):
 
     is_rolled_back = False
     """Whether the command has certainly left the state unchanged, so that queries may still read the state."""
+
+
+def with_disk_remedy(failure: object, remedy: str) -> str:
+    """Return a failure's text followed by advice about the disk, unless the text has another remedy."""
+    return str(failure) if LIBRARY_REMEDY in str(failure) else f"{failure}{remedy}"

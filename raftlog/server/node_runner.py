@@ -5,7 +5,7 @@ from functools import partial
 from itertools import compress
 
 from raftlog.core.ids import GroupId
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.node.conditions import impairments
@@ -92,7 +92,8 @@ class NodeRunner:
             node = self._build_node(wal)
         except LocalFailure as failure:
             raise CannotServe(
-                f"the state machine's files cannot be created: {failure}. Free some space, then start again"
+                "the state machine's files cannot be created: "
+                + with_disk_remedy(failure, ". Free some space, then start again")
             ) from failure
         self._running = self._context.tasks.create_task(self._run(node, wal, started), name="node")
         await started.wait()

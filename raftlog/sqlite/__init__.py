@@ -18,5 +18,5 @@
   `legacy_table_copies` replays feature level 9, and `drop_losses` counts the rows that a drop has removed.
 - `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.
 - `scripts`: splits scripts into commands. `sql_text`: rewrites statements and expressions.
-- `errors`: the exceptions of this package.
+- `errors`: the exceptions of this package. `requirements`: rejects an SQLite library that is too old.
 """

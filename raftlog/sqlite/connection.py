@@ -14,7 +14,7 @@ from raftlog.core.versions import (
 )
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.saving.database_file import DISK_FAILURES
+from raftlog.machine.saving.database_file import FILE_FAILURES
 from raftlog.sqlite.activity import Activity
 from raftlog.sqlite.authorizer import (
     SAME_ON_ALL_BUILDS_LEVEL,
@@ -33,8 +33,6 @@ from raftlog.sqlite.user_functions import SqlFunction, UserFunctions
 
 _MAX_VALUE_BYTES = 16 << 20
 """Max size of a string, blob or row, in bytes."""
-_NODE_FAILURES = DISK_FAILURES | {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
-"""Result codes for a failure of this node. SQLITE_LOCKED is not one: it is a conflict within one command."""
 _LIMITS = {
     sqlite3.SQLITE_LIMIT_COLUMN: 2000,
     sqlite3.SQLITE_LIMIT_COMPOUND_SELECT: 500,
@@ -125,7 +123,7 @@ class RuledConnection:
         try:
             return self.raw.execute(sql)
         except sqlite3.OperationalError as error:
-            if error.sqlite_errorcode & 0xFF in _NODE_FAILURES:
+            if error.sqlite_errorcode & 0xFF in FILE_FAILURES:
                 raise self.explained(error) from error
             raise
         finally:
@@ -197,7 +195,7 @@ class RuledConnection:
         if code == sqlite3.SQLITE_FULL and self.activity.watch:  # never a command that is being applied
             return self.activity.watch.on_disk_full()
         # A corrupt virtual table is no fault of the node's: someone wrote to the tables behind it.
-        if code & 0xFF in _NODE_FAILURES and code != sqlite3.SQLITE_CORRUPT_VTAB:
+        if code & 0xFF in FILE_FAILURES and code != sqlite3.SQLITE_CORRUPT_VTAB:
             return LocalFailure(f"the scratch file of the database failed: {error}")
         # Only exactly counted steps may fail a command. At a provisional limit, restart it alone; restart a slow
         # query in a thread.

@@ -37,6 +37,7 @@ from raftlog.sqlite.disk_space import DiskSpace
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.query_watch import MAX_TEMPORARY_BYTES, QueryWatch
 from raftlog.sqlite.recent_commits import RecentCommits
+from raftlog.sqlite.requirements import require_sqlite
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.scripts import ScriptStep, SqlScript
 from raftlog.sqlite.slow_statements import SlowStatements
@@ -121,6 +122,7 @@ class Database:
         max_query_temp_bytes: int = MAX_TEMPORARY_BYTES,
     ) -> None:
         """Create an empty database in `folder`, or wrap the read view `pinned`."""
+        require_sqlite()
         self._connection: Final = RuledConnection(max_steps, max_growth)
         self._rules: Final = self._connection.rules
         self._activity: Final = self._connection.activity
@@ -798,6 +800,7 @@ class Database:
         prefix = msgspec.msgpack.encode(fields)
         if self._connection.file is not None:
             return DatabaseView(prefix, self._pin(self._connection.file, whole=True))
+        require_sqlite(serializes=True)
         self.commit()
         self._connection.raw.set_authorizer(None)  # it would deny SQLite's internal statements
         content = self._connection.raw.serialize()
@@ -815,6 +818,7 @@ class Database:
         if prefix.format not in (1, 2, 3):
             raise ValueError(f"the database has format {prefix.format}, and this release reads 1 to 3")
         commits = RecentCommits(prefix.recent_commits)
+        require_sqlite(serializes=self._folder is None)
         self.close()
         if self._folder is None:
             self._open(None)

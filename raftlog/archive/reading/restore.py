@@ -24,7 +24,7 @@ from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.division import NotDivisible
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_listed_machine
 from raftlog.storage.snapshots import SnapshotId
@@ -110,7 +110,9 @@ async def _write(writer: BackupWriter, state: _State, listed: GroupList, time: M
     try:
         await _write_group(writer, state, listed, time)
     except LocalFailure as error:
-        raise ReplayFailed(f"{error}: check the disk and its free space, and try again") from error
+        raise ReplayFailed(
+            with_disk_remedy(error, ": check the disk and its free space, and try again")
+        ) from error
 
 
 async def _write_group(writer: BackupWriter, state: _State, listed: GroupList, time: Micros) -> None:

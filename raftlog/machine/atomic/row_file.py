@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
-from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.saving.database_file import PinnedDatabase, remove_database, scratch_file
+from raftlog.machine.local_failure import LIBRARY_REMEDY, LocalFailure
+from raftlog.machine.saving.database_file import FILE_FAILURES, PinnedDatabase, remove_database, scratch_file
 
 _CACHE_BYTES: Final = 16 << 20
 """The page caches of all files of a process together."""
@@ -33,7 +33,10 @@ _SETTINGS: Final = (
 _SCHEMA: Final = "create table records (id integer primary key, owner, start, body, unique (owner, start))"
 _FIND: Final = "select id, body from records where owner = ? and start {} ? order by start desc limit 1"
 _FIND_AT, _FIND_BEFORE = _FIND.format("<="), _FIND.format("<")
-_STORE: Final = "insert into records values {} on conflict (id) do update set body = excluded.body"
+_UPSERT: Final = "insert into records values {} on conflict (id) do update set body = excluded.body"
+_REPLACE: Final = "insert or replace into records values {}"
+_UPSERT_RELEASE: Final = (3, 26)
+"""Earlier releases of SQLite lack the upsert, which spares the index, or check the unique key first."""
 _LIST: Final = (
     "select group_concat(id || ' ' || size) from (select id, length(body) as size from records "
     f"where owner = ? and start >= ? order by start limit {_READ_RECORDS})"
@@ -88,7 +91,11 @@ class RowFile:
 
     def fail(self, problem: object) -> LocalFailure:
         """Mark the file as unusable, and return the exception to raise."""
-        self.failure = self.failure or f"the scratch file of the tables failed: {problem}"
+        if (code := getattr(problem, "sqlite_errorcode", 0)) and code & 0xFF not in FILE_FAILURES:
+            reason = f"SQLite {sqlite3.sqlite_version} rejected a statement on the tables ({problem}): {LIBRARY_REMEDY}"
+        else:
+            reason = f"the scratch file of the tables failed: {problem}"
+        self.failure = self.failure or reason
         return LocalFailure(self.failure)
 
     def find(self, owner: int, key: bytes, *, before: bool) -> tuple[int, bytes]:
@@ -140,9 +147,10 @@ class RowFile:
                     id = known_id or self._new_id()
                     self._checksums[id] = xxh3_64_intdigest(body, owner)
                     values += id, owner, start, body
+                store = _UPSERT if sqlite3.sqlite_version_info >= _UPSERT_RELEASE else _REPLACE
                 for first in range(0, len(values), 4 * _WRITTEN_RECORDS):
                     part = values[first : first + 4 * _WRITTEN_RECORDS]
-                    connection.execute(_STORE.format(", ".join(["(?, ?, ?, ?)"] * (len(part) // 4))), part)
+                    connection.execute(store.format(", ".join(["(?, ?, ?, ?)"] * (len(part) // 4))), part)
                 connection.commit()
 
     def clear(self, owner: int) -> None:

@@ -35,6 +35,8 @@ DISK_FAILURES = frozenset(
      sqlite3.SQLITE_PROTOCOL)
 )  # fmt: skip
 """SQLite result codes that indicate a disk problem rather than bad data."""
+FILE_FAILURES = DISK_FAILURES | {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+"""Result codes for a failed or damaged file. SQLITE_LOCKED is not one: it is a conflict within one command."""
 
 _PROCESS_FIELDS = ((18, b"\x01\x01"), (24, bytes(4)), (40, b"\0\0\0\1"), (92, bytes(8)))
 """(Offset, replacement) for header fields that vary by process: journal mode, counters and SQLite version."""
@@ -140,7 +142,7 @@ class PinnedDatabase:
         """Whether this view no longer needs automatic checkpoints to be suspended."""
         self.connection = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
         self.connection.execute("begin")
-        self.connection.execute("select count(*) from sqlite_schema").fetchone()
+        self.connection.execute("select count(*) from sqlite_master").fetchone()
 
     def close(self) -> None:
         """Close the connection and checkpoint the WAL. Idempotent."""
@@ -212,7 +214,7 @@ class DatabaseView(NamedTuple):
             else:
                 connection = stack.enter_context(contextlib.closing(sqlite3.connect(":memory:")))
                 connection.deserialize(self.content)
-            rows = connection.execute("select name, rootpage from sqlite_schema where rootpage > 0")
+            rows = connection.execute("select name, rootpage from sqlite_master where rootpage > 0")
             return {"schema": 1, **dict(rows)}
 
     def chunks(self) -> Iterator[bytes]:

@@ -32,7 +32,7 @@ from raftlog.machine.applying.faults import (
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import NOTHING_CHANGED, ROLLED_BACK
@@ -57,7 +57,7 @@ _LONG_CALL_MEMORY: Final[Micros] = 10_000_000
 """How long the end of a long command makes the next one count as ordinary work (`ApplyQueue.seems_stuck`)."""
 REBUILD_DELAY: Micros = 5_000_000
 """The delay between a failure to apply and rebuilding the state from the log."""
-_DISK_REMEDY = "free some space, or repair the disk: it is tried again"
+_DISK_REMEDY = "; free some space, or repair the disk: it is tried again"
 RECENT_ENTRIES: Final = 30
 """How many of the last applied entries keep their results, for the console."""
 
@@ -311,12 +311,12 @@ class ApplyQueue:
             can_be_skipped = current_call is not None and current_call.is_command
             return f"{text}; if it never ends, see `raftlog skip --help`" if can_be_skipped else text
         if self._stop is not None and isinstance(self._stop.cause, LocalFailure):
-            return f"{self._stop}; {_DISK_REMEDY}"
+            return with_disk_remedy(self._stop, _DISK_REMEDY)
         if self._stop is not None:
             return f"{self._stop}; it is tried again, and if no node gets past it, see `raftlog skip --help`"
         index, failure = self._disk_stop
         if max(self.applied, self.max_applied) < index and not self.restore_delay_reason:
-            return f"{failure}; {_DISK_REMEDY}"
+            return with_disk_remedy(failure, _DISK_REMEDY)
         return self.restore_delay_reason or None
 
     def conditions(self) -> Iterator[Condition]:

@@ -6,6 +6,7 @@ from typing import Final
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.atomic_access import find_store, remove_tables
+from raftlog.machine.local_failure import with_disk_remedy
 from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.util.clock import Clock
 from raftlog.util.units import format_size
@@ -62,8 +63,8 @@ class TableWatch:
         if self._last_failure is not None and self._clock.monotonic() < self._last_failure[0] + NOTICE_SPAN:
             yield Condition(
                 Notice.TABLES_REBUILT,
-                f"in the last hour it had to rebuild its state from a snapshot and the log, because "
-                f"{self._last_failure[1]}. That loses no data, but check the disk",
+                "in the last hour it had to rebuild its state from a snapshot and the log, because "
+                + with_disk_remedy(f"{self._last_failure[1]}. That loses no data", ", but check the disk"),
             )
         for name, data in () if self._store is None else sorted(self._store.attributes.copy().items()):
             if len(data) >= LARGE_ATTRIBUTE_BYTES:

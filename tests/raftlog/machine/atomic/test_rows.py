@@ -9,6 +9,7 @@ from raftlog import LocalFailure
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.row_file import RowFile
 from raftlog.machine.atomic.rows import Rows, pack
+from raftlog.machine.local_failure import with_disk_remedy
 
 
 def new_rows(folder, content=()):
@@ -58,6 +59,34 @@ def test_rows_and_their_earlier_views_match_a_dict(seed, tmp_path):
 
 
 CONTENT = [(b"k%03d" % n, b"value %d" % n) for n in range(200)]
+
+
+def test_rows_need_no_recent_sqlite(tmp_path, monkeypatch):
+    statements, connect = [], sqlite3.connect
+
+    def traced(*arguments, **options):
+        connection = connect(*arguments, **options)
+        connection.set_trace_callback(statements.append)
+        return connection
+
+    monkeypatch.setattr(sqlite3, "connect", traced)
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 24, 0))
+    file, rows = new_rows(tmp_path, [(key, b"old") for key, _ in CONTENT] + CONTENT)
+    assert flat(rows.view(file.view()).batches()) == CONTENT
+    assert statements
+    assert not [sql for sql in statements if "sqlite_schema" in sql or "on conflict" in sql]
+
+
+@pytest.mark.parametrize(
+    "cause, is_disk", [("drop table records", False), ("pragma max_page_count = 1", True)]
+)
+def test_only_a_failure_of_the_file_is_blamed_on_the_disk(tmp_path, cause, is_disk):
+    file, _ = new_rows(tmp_path, CONTENT)
+    file._connection.execute(cause)
+    with pytest.raises(LocalFailure) as failure:
+        file.write(0, [(0, b"z", bytes(100_000))], ())
+    text = with_disk_remedy(failure.value, ": check the disk")
+    assert ("check the disk" in text, sqlite3.sqlite_version in text) == (is_disk, not is_disk)
 
 
 def test_no_flipped_bit_gives_a_wrong_answer(tmp_path):
