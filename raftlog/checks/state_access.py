@@ -60,9 +60,9 @@ def check_storable(machine: StateMachine) -> None:
     for name, value in attribute_values(machine).items():
         if name in store.tables:
             for row in value.values():
-                store.tables[name].type.values.to_store(row)
+                store.tables[name].type.values.to_store(row, is_strict=True)
         else:
-            store.encode_attribute(name, value)
+            store.encode_attribute(name, value, True)
 
 
 def is_unstorable(error: BaseException | None) -> bool:

@@ -27,7 +27,7 @@ from raftlog.machine.saving.strategy import choose_state, detect_tables
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.ordered_sets import order_attributes
-from raftlog.machine.values.type_tree import UnknownZone, is_table
+from raftlog.machine.values.type_tree import UnknownZone, is_table, without_table_alias
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.util.annotations import hints_of
 
@@ -547,7 +547,9 @@ def state_annotations(cls: type[Machine]) -> dict[str, Any]:
     except (NameError, TypeError) as error:
         raise MachineRefused(f"{cls.__name__} has an annotation that cannot be resolved: {error}") from None
     return {
-        name: get_args(hint)[0] if get_origin(hint) is Final else hint  # set in `__init__`
+        name: without_table_alias(
+            get_args(hint)[0] if get_origin(hint) is Final else hint
+        )  # set in `__init__`
         for name, hint in hints.items()
         if not _is_constant(cls, name, hint)
     }

@@ -95,9 +95,11 @@ def _watching_decoded(store: Any, names: Sequence[str]) -> Iterator[None]:
             access.containers.append((name, value := _watched(value)))
         return value
 
-    def encode_unwatched(name: str, value: Any) -> Any:
+    def encode_unwatched(name: str, value: Any, is_strict: bool = False) -> Any:
         is_watched = "_is_watched" in vars(type(value))
-        return encode(name, _as_instance_of(type(value).__bases__[0], value) if is_watched else value)
+        return encode(
+            name, _as_instance_of(type(value).__bases__[0], value) if is_watched else value, is_strict
+        )
 
     store.decode_attribute, store.encode_attribute = decode_watched, partial(_unrecorded, encode_unwatched)
     try:

@@ -6,9 +6,11 @@
 - `conversion`: converts stored rows to other types, and between tables and dicts.
 - `store`: the encoded state of one instance, and the beginning and end of its calls.
 - `transaction`: the objects that one call has fetched or assigned.
+- `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
 - `shards`: divides tables for a split, and finds rows in the wrong shard.
 - `paging`: the built-in query behind the console's pages of rows.
-- `references`: finds the objects that a long call can no longer reach.
+- `comparison`, `references`: find the rows that a long call has not changed, and can no longer reach.
+- `unstored`: the rules for attributes that are no fields.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
 - `rows`, `row_file`: a table's encoded rows, and the SQLite file that holds them.
 """

@@ -23,6 +23,7 @@ END: Final = b"\xff"
 """Sorts after every key."""
 
 _MICROSECOND: Final = dt.timedelta(microseconds=1)
+_OFFSET_UNITS: Final = dt.timedelta(hours=1), dt.timedelta(minutes=1), _MICROSECOND
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _EPOCHS: Final = _EPOCH.replace(tzinfo=None), _EPOCH
 _PART_END: Final = b"\0\1"
@@ -59,15 +60,18 @@ class KeyCodec:
         return start, stem[:-1] + bytes((stem[-1] + 1,))
 
 
-def key_codec(node: shapes.Type) -> KeyCodec:
-    """Return the codec for a type of keys. Raises UnsupportedType."""
+def key_codec(node: shapes.Type, *, only_utc: bool = False) -> KeyCodec:
+    """Return the codec for a type of keys. Raises UnsupportedType.
+
+    With `only_utc`, decoding raises OverflowError for a datetime that UTC cannot express, as up to feature level 10.
+    """
     match node := unwrapped(node):
         case shapes.TupleType() | shapes.VarTupleType() | shapes.NamedTupleType():
-            return _Tuple(node)
+            return _Tuple(node, only_utc)
         case shapes.EnumType(cls=cls) if (kinds := {type(each.value) for each in cls}) in ({str}, {int}):
             return _Member(cls, _Scalar(kinds.pop()))
         case _ if len(classes := classes_of(node)) == 1 and classes[0] in _SCALARS:
-            return _Scalar(classes[0])
+            return _Scalar(classes[0], only_utc)
         case _:
             raise UnsupportedType(
                 "has keys that a table cannot sort: use str, bytes, int, bool, UUID, date, datetime, an enum, or a "
@@ -83,9 +87,11 @@ def unpack_untyped(data: bytes) -> Any:
 
 
 class _Scalar(KeyCodec):
-    def __init__(self, cls: type) -> None:
+    def __init__(self, cls: type, only_utc: bool = False) -> None:
         self._cls = cls
         self._tag, self._pack, self._unpack = _SCALARS[cls]
+        if only_utc and cls is dt.datetime:
+            self._unpack = _unpack_in_utc
 
     def pack(self, key: Any) -> bytes:
         return self._tag + self._pack(key if type(key) is self._cls else self._convert(key))
@@ -127,8 +133,8 @@ class _Member(KeyCodec):
 
 
 class _Tuple(KeyCodec):
-    def __init__(self, node: shapes.Type) -> None:
-        self._parts = [key_codec(part) for part in children(node)]
+    def __init__(self, node: shapes.Type, only_utc: bool) -> None:
+        self._parts = [key_codec(part, only_utc=only_utc) for part in children(node)]
         self._length = None if isinstance(node, shapes.VarTupleType) else len(self._parts)
         self._build: Callable[[Any], Any] = getattr(classes_of(node)[0], "_make", tuple)
         self._name = "tuple" if self._length is None else f"tuple of {self._length} parts"
@@ -186,6 +192,23 @@ def _pack_moment(moment: dt.datetime) -> bytes:
     return bytes((is_aware,)) + _pack_int((moment - _EPOCHS[is_aware]) // _MICROSECOND)
 
 
+def _unpack_in_utc(data: bytes) -> dt.datetime:
+    return _EPOCHS[data[0]] + _unpack_int(data[1:]) * _MICROSECOND
+
+
+def _unpack_moment(data: bytes) -> dt.datetime:
+    """Decode a datetime. If UTC would be outside the years 1 to 9999, use the nearest round offset that is not."""
+    try:
+        return _unpack_in_utc(data)
+    except OverflowError:
+        elapsed = _unpack_int(data[1:]) * _MICROSECOND
+    edge, sign = (dt.datetime.max, -1) if elapsed.days > 0 else (dt.datetime.min, 1)  # noqa: DTZ901
+    excess = abs(elapsed - (edge - _EPOCHS[False]))
+    rounded = (excess + -excess % unit for unit in _OFFSET_UNITS)
+    offset = sign * next(each for each in rounded if not each.days)
+    return (_EPOCHS[False] + (elapsed + offset)).replace(tzinfo=dt.timezone(offset))
+
+
 _SCALARS: Final[Mapping[type, tuple[bytes, Callable[[Any], bytes], Callable[[bytes], Any]]]] = {
     str: (
         b"s",
@@ -201,7 +224,7 @@ _SCALARS: Final[Mapping[type, tuple[bytes, Callable[[Any], bytes], Callable[[byt
         lambda day: _pack_int(day.toordinal()),
         lambda data: dt.date.fromordinal(_unpack_int(data)),
     ),
-    dt.datetime: (b"m", _pack_moment, lambda data: _EPOCHS[data[0]] + _unpack_int(data[1:]) * _MICROSECOND),
+    dt.datetime: (b"m", _pack_moment, _unpack_moment),
 }
 """The tag, encoder and decoder of each class."""
 _UNPACK_BY_TAG: Final = {tag: unpack for cls, (tag, _, unpack) in _SCALARS.items() if cls is not bool}

@@ -17,10 +17,11 @@ import msgspec
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 
 
-def find_unreachable(holders: Sequence[Any], *, may_share: bool) -> list[bool]:
+def find_unreachable(holders: Sequence[Any], *, may_share: bool, is_transitive: bool = False) -> list[bool]:
     """Return for each holder whether nothing else refers to a mutable part of its `value`.
 
-    With `may_share`, references from the other holders' values do not count.
+    With `may_share`, references from the other holders' values do not count. With `is_transitive`, they count
+    if the referring part is itself reachable.
     """
     objects: dict[int, object] = {0: []}  # the first object measures the references of this function itself
     known = {0: 0}
@@ -49,6 +50,8 @@ def find_unreachable(holders: Sequence[Any], *, may_share: bool) -> list[bool]:
         visit(holder.value, parts)
     counts = dict(zip(objects, map(sys.getrefcount, objects.values()), strict=True))
     held = {key for key, count in counts.items() if count - counts[0] != known[key]}
+    if is_transitive:
+        held.update(*[below[key] for key in held])
     objects.clear()  # `visit` refers to itself, so its variables outlive this call
     return list(map(held.isdisjoint, parts_by_holder))
 

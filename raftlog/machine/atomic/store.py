@@ -6,8 +6,12 @@ from collections.abc import Callable, Iterable, Mapping
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
+from raftlog.core.versions import LEVEL, STORES_WHOLE_ROWS
+from raftlog.machine.atomic.key_codec import KeyCodec
+from raftlog.machine.atomic.level10 import Level10Transaction
 from raftlog.machine.atomic.row_file import RowFile
 from raftlog.machine.atomic.rows import Batch, Rows
+from raftlog.machine.atomic.sweeping import SweepingTransaction
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.local_failure import LocalFailure
@@ -17,6 +21,7 @@ from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import order_attributes
 
 R = TypeVar("R")
+_QUERY: Final = Mode.QUERY
 STORE: Final = "_raftlog_store"
 """The attribute of a state machine that holds its store."""
 
@@ -37,12 +42,26 @@ class Store:
             for number, (name, kind) in enumerate(tables.items())
         }
         self.attributes: dict[str, bytes] = {}
-        self.transaction = self._standing = Transaction(Mode.BULK)
+        self.level = LEVEL
+        self._kind: type[Transaction] = SweepingTransaction
+        # `__init__` runs before the feature level is known, and must build the same state in every release.
+        self._standing: Transaction = Level10Transaction(Mode.BULK)
+        self.transaction: Transaction = self._standing
         self.row_filters: dict[str, Callable[[Iterable[Batch]], Iterable[Batch]]] = {}
         """Selects the rows that the next restore loads into a table, for a split."""
         self._codecs = codecs
         self._containers: dict[str, Any] = {}
         """An empty copy of each special container that `__init__` has assigned, such as a `defaultdict`."""
+
+    def set_level(self, level: int) -> None:
+        """Run the following calls at this feature level."""
+        self.level = level
+        self._kind = SweepingTransaction if level >= STORES_WHOLE_ROWS else Level10Transaction
+
+    def keys_of(self, table: StoredTable) -> KeyCodec:
+        """Return the codec with which a loop decodes keys."""
+        is_initial = self.transaction is self._standing and self._kind.is_strict
+        return table.type.keys if is_initial else self.transaction.keys_of(table.type)
 
     def run(self, machine: object, mode: Mode, work: Callable[..., R], *args: Any) -> R:
         """Run `work` as one transaction, which is stored if `work` returns and the mode allows that.
@@ -51,11 +70,11 @@ class Store:
             TypeError, TableLimitExceeded: a value cannot be stored, so nothing was.
             LocalFailure: the file has failed, now or earlier.
         """
-        if self._standing:
+        if self._standing or type(self._standing) is not self._kind:
             self.store_standing()
         attributes = vars(machine)
         known = len(attributes)
-        self.transaction = transaction = Transaction(mode)
+        self.transaction = transaction = (SweepingTransaction if mode is _QUERY else self._kind)(mode)
         try:
             result = work(*args)
             if transaction.mode is Mode.COMMAND or transaction.mode is Mode.BULK:
@@ -102,9 +121,9 @@ class Store:
 
     def store_standing(self) -> None:
         """Store what was changed outside any call. Raises MachineRefused if a value cannot be stored."""
-        if not (standing := self._standing):
+        if not (standing := self._standing) and type(standing) is self._kind:
             return
-        self._standing = Transaction(Mode.BULK)
+        self._standing = self._kind(Mode.BULK)
         if self.transaction is standing:
             self.transaction = self._standing
         owners: dict[int, str] = {}
@@ -126,7 +145,9 @@ class Store:
         if (data := self.attributes.get(name)) is None:
             raise AttributeError(f"{self._codecs[name].place} is not set yet: set it in __init__")
         value = self.decode_attribute(name, data)
-        return value if self._codecs[name].is_immutable else values.setdefault(name, value)
+        codec = self._codecs[name]
+        is_constant = codec.is_constant if self.transaction.is_strict else codec.is_immutable
+        return value if is_constant else values.setdefault(name, value)
 
     def set_attribute(self, name: str, value: Any) -> None:
         if self.transaction is self._standing and as_plain_container(value) is not value:
@@ -139,7 +160,7 @@ class Store:
         value = self._codecs[name].decode(data)
         return fill_container(copy.copy(self._containers[name]), value) if name in self._containers else value
 
-    def encode_attribute(self, name: str, value: Any) -> bytes:
+    def encode_attribute(self, name: str, value: Any, is_strict: bool = False) -> bytes:
         """Return the bytes to store for an attribute. Raises TypeError."""
         codec, stored = self._codecs[name], self.attributes.get(name)
         if type(value) in SCALAR_TYPES:
@@ -152,7 +173,7 @@ class Store:
                 f"{codec.place} would come back as the container that __init__ has created, and not as this "
                 f"{type(value).__name__}: create the right container there, and change it in place"
             )
-        data = codec.to_store(plain, stored)
+        data = codec.to_store(plain, stored, is_strict)
         if container is None or data is stored:
             return data
         return codec.encode(as_plain_container(self.decode_attribute(name, data)))  # the container may sort
@@ -160,7 +181,9 @@ class Store:
     def _store(self, transaction: Transaction) -> None:
         values = transaction.attributes
         encoded = (
-            {name: self.encode_attribute(name, values[name]) for name in tuple(values)} if values else values
+            {name: self.encode_attribute(name, values[name], transaction.is_strict) for name in tuple(values)}
+            if values
+            else values
         )
         transaction.store_rows()
         self.attributes.update(encoded)

@@ -61,6 +61,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
                 "this table has no types: annotate it in a Machine, or create it as Table[str, int]()"
             )
         store = Store({}, {"": TableType("Table", *types)})
+        store.store_standing()  # there is no `__init__` whose rules would have to stay
         self._of(store, "").update(self._initial or {})
         self._initial = None
         return store, store.tables[""]
@@ -150,7 +151,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
             newest = list(islice(self.messages.range(prefix=(room,), reverse=True), 20))
         """
         store, table = self._parts
-        keys = table.type.keys
+        keys = store.keys_of(table)
         low, high = (FIRST, END) if prefix is None else keys.prefix_range(prefix)
         low = low if start is None else max(low, keys.pack_bound(start))
         high = high if stop is None else min(high, keys.pack_bound(stop))
@@ -217,7 +218,8 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         return successor
 
     def _keys(self, *, reverse: bool) -> Iterator[K]:
-        unpack = self._parts[1].type.keys.unpack
+        store, table = self._parts
+        unpack = store.keys_of(table).unpack
         return (unpack(key) for key, _ in self._scan(FIRST, END, reverse=reverse))
 
     def _scan(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:

@@ -5,19 +5,16 @@ call that raises simply drops its transaction.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from enum import Enum, auto
-from itertools import compress
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import msgspec
 import xxhash
 from sortedcontainers import SortedList
 
 from raftlog.machine.atomic import limits
-from raftlog.machine.atomic.key_codec import key_codec
+from raftlog.machine.atomic.key_codec import KeyCodec, key_codec
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
-from raftlog.machine.atomic.references import find_unreachable
 from raftlog.machine.atomic.rows import Rows
 from raftlog.machine.atomic.value_codec import ValueCodec, describe_type
 from raftlog.machine.values.type_tree import type_tree
@@ -25,14 +22,13 @@ from raftlog.machine.values.type_tree import type_tree
 ABSENT: Final[Any] = object()
 SWEEP_BYTES = 2 << 20
 """The bytes of rows that a call may fetch or assign before a sweep frees the rows that are no longer needed."""
-_FIRST_ESTIMATE: Final = 4 << 10
 
 
 class Mode(Enum):
     COMMAND = auto()
     """Stores everything or nothing, within the limit for changes."""
     QUERY = auto()
-    """Stores nothing, and in a long call forgets even the rows that it has changed in place."""
+    """Stores nothing."""
     PREDECESSOR = auto()
     """Stores nothing: the old state in a migration."""
     BULK = auto()
@@ -46,6 +42,7 @@ class TableType:
         """Build the codecs of the table at `place`, such as `Shop.orders`. Raises UnsupportedType."""
         self.place = place
         self.keys = key_codec(type_tree(key))
+        self.keys_in_utc = key_codec(type_tree(key), only_utc=True)
         self.values = ValueCodec(f"{place}[...]", value)
         description = describe_type(type_tree(key)) + describe_type(type_tree(value))
         self.signature = xxhash.xxh3_64_intdigest(description.encode())
@@ -69,18 +66,29 @@ class StoredTable(msgspec.Struct, eq=False):
     loops: set[_Loop] = msgspec.field(default_factory=set)
 
 
-class _Slot(msgspec.Struct):
+class Slot(msgspec.Struct, eq=False):
+    """A row within a call."""
+
     value: Any
     stored: bytes | None
+    """None if the key is not stored, and empty if the row has changed so that its old bytes are not needed."""
     is_assigned: bool = False
+    size: int = 0
+    """The bytes of the value when it was last measured."""
+    uses: int = 0
+    digest: bytes = b""
+    """The hash of the old bytes, if a sweep has dropped them."""
+    due: int = 0
+    """The number of the sweep that compares a held row again, after a `pause` of so many sweeps."""
+    pause: int = 0
 
 
-class _OpenTable(msgspec.Struct):
+class OpenTable(msgspec.Struct):
     """The rows of a table that a transaction has fetched, assigned or removed."""
 
-    slots: dict[bytes, _Slot] = {}
-    held: dict[bytes, _Slot] = {}
-    """The rows that a command's sweep would have forgotten, but for a reference to them."""
+    slots: dict[bytes, Slot] = {}
+    held: dict[bytes, Slot] = {}
+    """The rows that a sweep would have forgotten, but for a reference to them."""
     growth: int = 0
     added: "SortedList[bytes] | None" = None
     """The keys that exist and are not stored. They are sorted only once a loop needs them."""
@@ -89,16 +97,11 @@ class _OpenTable(msgspec.Struct):
 
 
 class Transaction:
-    """The decoded rows and attributes of one command or query.
+    """The decoded rows and attributes of one command or query. A subclass decides when to forget rows."""
 
-    Invariants:
-
-    - A row is forgotten only if the call cannot notice that, except as `Mode` says.
-    - When a command sweeps, and so when it meets a limit, does not depend on `held` rows. Garbage may hold a row on one
-      replica only.
-    """
-
-    __slots__ = ("_estimate", "_max_held", "_room", "_tables", "attributes", "checks", "mode", "predecessor")
+    __slots__ = ("_max_held", "_room", "_tables", "attributes", "checks", "mode", "predecessor")
+    is_strict: ClassVar[bool]
+    """Whether the rules of the feature level `STORES_WHOLE_ROWS` apply."""
 
     def __init__(self, mode: Mode) -> None:
         self.mode = mode
@@ -107,15 +110,17 @@ class Transaction:
         """Functions that may raise TypeError before anything is stored."""
         self.predecessor: Transaction | None = None
         """The transaction on the old state of a migration, whose rows may share objects with the new rows."""
-        self._tables: dict[StoredTable, _OpenTable] = {}
+        self._tables: dict[StoredTable, OpenTable] = {}
         self._max_held = 0
         self._room = SWEEP_BYTES
         """The bytes of further rows until the next sweep."""
-        self._estimate = _FIRST_ESTIMATE
-        """The expected size of an assigned value, which is not encoded yet."""
 
     def __bool__(self) -> bool:
         return bool(self._tables or self.attributes)
+
+    def keys_of(self, table: TableType) -> KeyCodec:
+        """Return the codec with which this call decodes keys."""
+        return table.keys
 
     def count(self, table: StoredTable) -> int:
         return table.rows.count + (self._tables[table].growth if table in self._tables else 0)
@@ -126,36 +131,15 @@ class Transaction:
 
     def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
         """Return the value of a key, or `ABSENT`. A loop passes the `stored` bytes that it has already read."""
-        opened = self._tables.get(table) or self._open(table)
-        if (slot := opened.slots.get(key)) is not None:
-            return slot.value
-        if (stored := stored or table.rows.get(key)) is None:
-            return ABSENT
-        codec = table.type.values
-        if codec.is_immutable:
-            return codec.decode(stored)
-        if self._room < 0:
-            self._sweep()
-        self._room -= ROW_OVERHEAD + len(key) + len(stored)
-        opened.slots[key] = slot = opened.held.pop(key, None) or _Slot(codec.decode(stored), stored)
-        return slot.value
+        raise NotImplementedError
 
     def set(self, table: StoredTable, key: bytes, value: Any) -> None:
         """Assign the value of a key, or remove the key with `ABSENT`."""
         opened = self._tables.get(table) or self._open(table)
-        exists = value is not ABSENT
-        if (slot := opened.slots.get(key)) is None:
-            if self._room < 0:
-                self._sweep()
-            opened.held.pop(key, None)
-            stored = table.rows.get(key)
-            self._room -= ROW_OVERHEAD + len(key) + self._estimate
-            existed = stored is not None
-            # The old bytes are not needed, and a command may remove more of them than would fit into memory.
-            opened.slots[key] = slot = _Slot(value, b"" if existed else None, True)
-        else:
-            existed, slot.value, slot.is_assigned = slot.value is not ABSENT, value, True
-            slot.stored = slot.stored and b""
+        slot = self._slot_to_assign(table, opened, key)
+        existed, exists = slot.value is not ABSENT, value is not ABSENT
+        # The old bytes are not needed, and a command may remove more of them than would fit into memory.
+        slot.value, slot.stored, slot.is_assigned = value, slot.stored and b"", True
         if exists == existed:
             return
         opened.growth += exists - existed
@@ -177,7 +161,7 @@ class Transaction:
             changes.append((table.rows, changed := []))
             opened.slots |= opened.held
             for key, slot in opened.slots.items():
-                if (data := _encoded(table.type, key, slot)) is not slot.stored:
+                if (data := self._encoded(table.type, key, slot)) is not slot.stored:
                     changed.append((key, data))
                     if (size := size + ROW_OVERHEAD + len(key) + len(data or b"")) > limits.MAX_CHANGED_BYTES:
                         self._check_size(table, size)
@@ -186,85 +170,50 @@ class Transaction:
             for key, data in changed:
                 rows.put(key, data)
 
-    def _open(self, table: StoredTable) -> _OpenTable:
-        return self._tables.get(table) or self._tables.setdefault(table, _OpenTable())
+    def _open(self, table: StoredTable) -> OpenTable:
+        return self._tables.get(table) or self._tables.setdefault(table, OpenTable())
 
     def _check_size(self, table: StoredTable, size: int) -> None:
         if self.mode is Mode.COMMAND and size > limits.MAX_CHANGED_BYTES:
             raise TableLimitExceeded(table.type.place, "changes", size, limits.MAX_CHANGED_BYTES)
 
-    def _sweep(self) -> None:
-        """Forget the rows that are no longer needed, and stop a command that has changed too much."""
-        is_bulk = self.mode is Mode.BULK
-        candidates, size = self._find_candidates()
-        if self.predecessor is not None:
-            candidates += self.predecessor._find_candidates()[0]
-        if self.mode is Mode.COMMAND:
-            self._forget_held()
-            slots = [opened.slots[key] for _, opened, key, _ in candidates]
-            for (_, opened, key, _), is_unreachable in zip(
-                candidates, find_unreachable(slots, may_share=False), strict=True
-            ):
-                if not is_unreachable:
-                    opened.held[key] = opened.slots[key]
-        elif self.mode is not Mode.QUERY:
-            slots = [opened.slots[key] for _, opened, key, _ in candidates]
-            candidates = list(compress(candidates, find_unreachable(slots, may_share=is_bulk)))
-        for table, opened, key, data in sorted(candidates, key=lambda row: row[2]):
-            size -= ROW_OVERHEAD + len(key) + len(data or b"")
-            if data is not (stored := opened.slots.pop(key).stored):
-                table.rows.put(key, data)
-                opened.growth -= (data is not None) - (stored is not None)
-                opened.added, opened.removed_until = None, {}
-        # Sweeps become rarer as the remaining rows grow, so that their total time is linear.
-        self._room = max(
-            SWEEP_BYTES, size if is_bulk else min(3 * size, max(size, limits.MAX_CHANGED_BYTES) // 2)
-        )
+    def _slot_to_assign(self, table: StoredTable, opened: OpenTable, key: bytes) -> Slot:
+        """Sweep if that is due, and return the key's open slot or the result of `_add_slot`."""
+        raise NotImplementedError
 
-    def _forget_held(self) -> None:
-        """Forget the held rows that are unreachable and unchanged by now, each time that their number has doubled."""
-        if sum(len(opened.held) for opened in self._tables.values()) <= self._max_held:
-            return
-        self._max_held = 0
-        for table, opened in self._tables.items():
-            for key in compress(
-                list(held := opened.held), find_unreachable(list(held.values()), may_share=False)
-            ):
-                with suppress(TableLimitExceeded):  # the end of the command raises it again
-                    if self._try_encoding(table.type, key, held[key]) is held[key].stored:
-                        del held[key]
-            self._max_held += 2 * len(held)
+    def _add_slot(self, table: StoredTable, opened: OpenTable, key: bytes) -> Slot:
+        """Open a row that is about to be assigned, without decoding the row."""
+        opened.held.pop(key, None)
+        self._room -= ROW_OVERHEAD + len(key)
+        opened.slots[key] = slot = Slot(ABSENT, None) if table.rows.get(key) is None else Slot(None, b"")
+        return slot
 
-    def _find_candidates(self) -> tuple[list[tuple[StoredTable, _OpenTable, bytes, bytes | None]], int]:
-        """Return the rows that this mode may forget, with their bytes, and the size of all rows."""
-        candidates = list[tuple[StoredTable, _OpenTable, bytes, bytes | None]]()
-        size = changed_size = changed_rows = 0
-        for table, opened in self._tables.items():
-            for key, slot in opened.slots.items():
-                data = self._try_encoding(table.type, key, slot)
-                size += (row_size := ROW_OVERHEAD + len(key) + len(data or b""))
-                if slot.is_assigned or data is not slot.stored:
-                    changed_size, changed_rows = changed_size + row_size, changed_rows + 1
-                    self._check_size(table, changed_size)
-                    if self.mode is not Mode.BULK or data == b"":
-                        continue
-                candidates.append((table, opened, key, data))
-        if changed_rows:
-            self._estimate = changed_size // changed_rows - ROW_OVERHEAD
-        return candidates, size
+    def _put_early(self, table: StoredTable, key: bytes, slot: Slot, data: bytes | None) -> None:
+        """Store or remove a row before the call ends, in the mode `BULK`."""
+        table.rows.put(key, data)
+        opened = self._tables[table]
+        opened.growth -= (data is not None) - (slot.stored is not None)
+        opened.added, opened.removed_until = None, {}
 
-    def _try_encoding(self, table: TableType, key: bytes, slot: _Slot) -> bytes | None:
-        """Return a row's present bytes. They are empty for an invalid value, which the call may still correct."""
-        if self.mode is Mode.QUERY:
-            return slot.stored
+    def _plan_sweep(self, size: int) -> None:
+        """Let sweeps become rarer as the `size` of the remaining rows grows, so that their total time is linear."""
+        if self.mode is not Mode.BULK:
+            size = min(3 * size, max(size, limits.MAX_CHANGED_BYTES) // 2)
+        self._room = max(SWEEP_BYTES, size)
+
+    def _encoded(self, table: TableType, key: bytes, slot: Slot) -> bytes | None:
+        """Return the bytes to store for a row, which are `slot.stored` itself if the row is unchanged."""
+        if slot.value is ABSENT:
+            return None
         try:
-            if slot.is_assigned and slot.value is not ABSENT and self.mode is not Mode.BULK:
-                return table.values.encode(slot.value)  # only the size matters
-            return _encoded(table, key, slot)
-        except (MemoryError, RecursionError, TableLimitExceeded):
-            raise
-        except Exception:  # noqa: BLE001 - decoding runs the hooks of the user's classes
-            return b""
+            data = table.values.to_store(slot.value, slot.stored, self.is_strict)
+        except TypeError as error:
+            raise TypeError(f"{error} (the key is {self.keys_of(table).unpack(key)!r:.200})") from None
+        if slot.digest and not slot.is_assigned and xxhash.xxh3_128_digest(data) == slot.digest:
+            return slot.stored
+        if len(data) > limits.MAX_ROW_BYTES and data is not slot.stored:
+            raise TableLimitExceeded(table.place, "row", len(data), limits.MAX_ROW_BYTES)
+        return data
 
 
 def scan(
@@ -314,16 +263,3 @@ def scan(
                     ahead = next(stored := rows.scan(loop.start, loop.stop, reverse=reverse), None)
     finally:
         table.loops.discard(loop)
-
-
-def _encoded(table: TableType, key: bytes, slot: _Slot) -> bytes | None:
-    """Return the bytes to store for a row, which are `slot.stored` itself if the row is unchanged."""
-    if slot.value is ABSENT:
-        return None
-    try:
-        data = table.values.to_store(slot.value, slot.stored)
-    except TypeError as error:
-        raise TypeError(f"{error} (the key is {table.keys.unpack(key)!r:.200})") from None
-    if len(data) > limits.MAX_ROW_BYTES and data is not slot.stored:
-        raise TableLimitExceeded(table.place, "row", len(data), limits.MAX_ROW_BYTES)
-    return data

@@ -1,6 +1,7 @@
 """`ValueCodec`: encodes a row or an attribute of an atomic class, and rejects a value that would not come back."""
 
-from collections.abc import Callable, Mapping
+import logging
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import Any, Final
@@ -8,11 +9,19 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
+from raftlog.machine.atomic.unstored import check_unstored, unstored_finder
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder
-from raftlog.machine.values.nodes import ModelType, children, classes_of, has_node, unwrapped, walk_type
+from raftlog.machine.values.nodes import (
+    ModelType,
+    children,
+    classes_of,
+    has_node,
+    unwrapped,
+    walk_type,
+)
 from raftlog.machine.values.type_tree import is_native, type_tree
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
@@ -36,19 +45,26 @@ class ValueCodec:
         self.place = place
         tree, own_decode = type_tree(hint), own_decoder(hint, STATE)
         self.is_immutable = is_immutable(tree)
+        self.find_unstored = unstored_finder(tree)
+        self.is_constant = self.is_immutable and self.find_unstored is None
+        """Whether not even an attribute that is no field can be set on any part of a value."""
         self.runs_user_code = runs_user_code(hint)
         # msgspec alone would drop time zones and private fields.
         has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
         is_plain = is_native(hint) and not has_times and not has_private_fields(hint)
         self._check_loss = _loss_check(tree, is_plain, tree)
-        self.encode = msgspec.msgpack.Encoder().encode if is_plain else codec_of(tree, STATE).encode
+        self._has_warned = False
+        self._encode_fields = codec_of(tree, STATE).encode
+        self.encode = msgspec.msgpack.Encoder().encode if is_plain else self._encode_fields
         decode = own_decode or _with_fallback(
             msgspec.msgpack.Decoder(stored_type(hint)).decode, codec_of(tree, STATE).decode
         )
         self.decode = (lambda data: None if data == _NIL else decode(data)) if takes_none else decode
 
-    def to_store(self, value: Any, stored: bytes | None = None) -> bytes:
+    def to_store(self, value: Any, stored: bytes | None = None, is_strict: bool = False) -> bytes:
         """Return the bytes to store for a value, which are `stored` itself if the value is unchanged.
+
+        Without `is_strict`, as below the feature level `STORES_WHOLE_ROWS`, some lost attributes get only a warning.
 
         Raises:
             TypeError: the value does not fit its annotation, or would come back changed.
@@ -57,14 +73,19 @@ class ValueCodec:
             if self._check_loss is not None:
                 self._check_loss(value)
             data = self.encode(value)
+            if objects := () if self.find_unstored is None else self.find_unstored(value):
+                self._check_unstored(objects, data, is_strict)
             if stored is not None and data == stored:
                 return stored
             if (again := self.encode(restored := self.decode(data))) == data:
                 return data
             # Decoding may normalize a value without changing it, as from 1 to 1.0. But `==` may ignore a field that a
             # hook has overwritten.
-            is_equal = not self.runs_user_code and restored == value
-            if (is_equal or _is_same_data(data, again)) and self.encode(self.decode(again)) == again:
+            is_equal = (not self.runs_user_code and restored == value) or _is_same_data(data, again)
+            if not is_equal and objects and is_strict:
+                # msgspec encodes even those attributes of an attrs class that are no fields.
+                is_equal = _is_same_data(self._encode_fields(value), self._encode_fields(restored))
+            if is_equal and self.encode(self.decode(again)) == again:
                 return again
         except NO_ENCODING as error:
             raise TypeError(f"{self.place} cannot hold {value!r:.200}: {error}") from None
@@ -76,6 +97,19 @@ class ValueCodec:
         raise TypeError(
             f"{self.place} cannot hold {value!r:.200}, which would come back as {restored!r:.200}: {remedy}"
         )
+
+    def _check_unstored(self, objects: Sequence[Any], data: bytes, is_strict: bool) -> None:
+        find = self.find_unstored
+        assert find is not None
+        if self._has_warned and not is_strict:
+            return
+        try:
+            check_unstored(objects, lambda: find(self.decode(data), True))
+        except Exception as error:
+            if is_strict or isinstance(error, MemoryError):
+                raise
+            self._has_warned = True
+            logging.getLogger(__name__).warning("%s: %s", self.place, error)
 
 
 def runs_user_code(hint: Any) -> bool:

@@ -61,6 +61,8 @@ def make_atomic(
             _wrap(cls, name, lambda hook: _as_call(hook, Mode.COMMAND))
     cls.migrate_in_transaction, cls.__reduce__ = _migrate_in_transaction, _reduce
     cls._detached_copy = _detached_copy
+    if not hasattr(cls, "reach_feature_level"):
+        cls.reach_feature_level = _reach_feature_level
     if state.tables:
         cls.use_scratch_folder, cls.remove_scratch_files = _use_scratch_folder, _remove_scratch_files
     return state
@@ -147,6 +149,8 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
         try:
             if store.transaction.mode is _COMMAND:  # a subclass has overridden `apply`
                 return apply(self, command, context)
+            if store.level != context.level:
+                store.set_level(context.level)
             return store.run(self, _COMMAND, attempt, self, command, context)
         except TableLimitExceeded as error:
             context.begin_again()
@@ -199,6 +203,10 @@ def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
 
 def _migrate_in_transaction(self: Any, migrate: Callable[[], None]) -> None:
     self._raftlog_store.run(self, Mode.PREDECESSOR, migrate)
+
+
+def _reach_feature_level(self: Any, level: int) -> None:
+    self._raftlog_store.set_level(level)
 
 
 def _use_scratch_folder(self: Any, folder: Path) -> None:

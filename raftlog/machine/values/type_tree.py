@@ -124,6 +124,30 @@ def is_table(hint: Any) -> bool:
     return getattr(get_origin(hint) or hint, "_is_raftlog_table", False) is True
 
 
+def without_table_alias(hint: Any) -> Any:
+    """Return the `Table` that a `type` alias stands for, with all its metadata. Return any other hint as it is."""
+    inner, metadata, aliases = hint, list[Any](), list[Any]()
+    while not is_table(inner):
+        origin = get_origin(inner) or inner
+        if origin is Annotated and get_args(inner):
+            inner, *more = get_args(inner)
+            metadata = more + metadata
+        elif type(origin).__name__ == "TypeAliasType" and origin not in aliases:
+            aliases.append(origin)
+            try:
+                inner = _alias_value(inner)
+            except (NameError, TypeError):  # `type_tree` reports the alias, if it matters
+                return hint
+        else:
+            return hint
+    return Annotated[(inner, *metadata)] if metadata else inner
+
+
+def _alias_value(annotation: Any) -> Any:
+    alias = get_origin(annotation) or annotation
+    return _substitute(alias.__value__, dict(zip(alias.__type_params__, get_args(annotation), strict=False)))
+
+
 def msgspec_tree(annotation: Any) -> shapes.Type:
     """Return what `msgspec.inspect.type_info` does, from the cache if the annotation is native."""
     return _native_tree(annotation) or shapes.type_info(annotation)
@@ -183,8 +207,7 @@ def _translate(annotation: Any, scope: _Scope) -> shapes.Type:
         inner = special if isinstance(special, TextType) else _translate(special, scope)
         return Validated(inner, annotation=annotation)
     if type(origin).__name__ == "TypeAliasType":
-        value = _substitute(origin.__value__, dict(zip(origin.__type_params__, arguments, strict=False)))
-        return _translate(value, scope.enter(annotation, RECURSIVE_ALIAS))
+        return _translate(_alias_value(annotation), scope.enter(annotation, RECURSIVE_ALIAS))
     if arguments and getattr(origin, "_name", "") in _QUALIFIERS:
         return _translate(arguments[0], scope)
     if isinstance(annotation, typing.NewType):

@@ -30,18 +30,27 @@ NUMBERS = sorted(
     {sign * 2**bits + step for sign in (1, -1) for bits in (0, 7, 8, 16, 63, 200) for step in (-1, 0, 1)}
 )
 NOON = dt.datetime(2030, 1, 1, 12, tzinfo=dt.UTC)
+NAIVE_EDGES = [dt.datetime.min, dt.datetime.max]  # noqa: DTZ901
+EDGES = [
+    edge.replace(tzinfo=dt.timezone(sign * dt.timedelta(seconds=seconds)))
+    for edge in NAIVE_EDGES
+    for sign in (1, -1)
+    for seconds in (1, 19_800, 86_340, 86_399.999999)
+]
 KEYS = {
     str: TEXTS,
     bytes: BLOBS,
-    int: NUMBERS,
+    int: [*NUMBERS, 2**1016 - 1, 1 - 2**1016],
     bool: [True, False],
-    UUID: [UUID(int=n) for n in (2**127, 0, 255, 256)],
+    UUID: [UUID(int=n) for n in (2**128 - 1, 2**127, 0, 255, 256)],
     dt.date: [dt.date.max, dt.date.min, NOON.date()],
     dt.datetime: [
         NOON,
         NOON.replace(hour=13, tzinfo=dt.timezone(dt.timedelta(hours=5))),
         NOON.replace(year=1900),
+        *EDGES,
     ],
+    tuple[dt.datetime, bool]: [(edge, True) for edge in NAIVE_EDGES],
     Size: list(Size),
     Seat: list(itertools.starmap(Seat, itertools.product(TEXTS, (-1, 0, 256)))),
     tuple[bytes, ...]: [key for length in range(3) for key in itertools.product(BLOBS, repeat=length)],

@@ -324,3 +324,11 @@ def test_a_migration_fails_if_no_snapshot_could_hold_its_result(tmp_path):
     versions, machine = first_of(unset, tmp_path)
     with pytest.raises(MachineRefused, match="total is annotated but never set"):
         versions.migrate(machine, 2)
+
+
+@each_change
+@pytest.mark.parametrize("text", ["9999-12-31T23:59:59-05:00", "0001-01-01T00:00:00+05:00"])
+def test_a_key_that_utc_cannot_express_survives_a_deployment(before, after, text):
+    rows = {dt.datetime.fromisoformat(text): Row("tea", 1)}
+    taken = take_over(filled(shop(before, dt.datetime), rows), shop(after, dt.datetime, WiderRow))
+    assert (list(taken.state.machine.rows), taken.dropped) == (list(rows), [])

@@ -5,11 +5,25 @@ import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Annotated, TypeVar
 
 import pytest
+from typing_extensions import TypeAliasType
 
-from raftlog import Context, Event, LocalFailure, Machine, MachineError, MachineRefused, Table, command, query
+from raftlog import (
+    ByKey,
+    Context,
+    Event,
+    LocalFailure,
+    Machine,
+    MachineError,
+    MachineRefused,
+    Table,
+    command,
+    query,
+)
 from raftlog.machine.calls import decode_result, encode_call
+from raftlog.machine.division import attributes_marked
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.result import Kind
 from statemachines.kv import KeyValue
@@ -184,3 +198,26 @@ def test_a_dataclass_may_be_atomic():
 def test_a_table_that_cannot_work_is_rejected(base, hint, reason):
     with pytest.raises(MachineRefused, match=reason):
         type("Wrong", (base,), {"__annotations__": {"rows": hint}})
+
+
+V = TypeVar("V")
+Names = TypeAliasType("Names", Table[TypeAliasType("Id", int), str])
+ById = TypeAliasType("ById", Table[int, V], type_params=(V,))
+Sharded = TypeAliasType("Sharded", Annotated[ById[V], ByKey], type_params=(V,))
+
+
+@pytest.mark.parametrize(
+    "hint, is_marked",
+    [(Names, False), (ById[str], False), (Annotated[Names, ByKey], True), (Sharded[str], True)],
+)
+def test_a_type_alias_may_stand_for_a_table(hint, is_marked):
+    class Aliased(Machine):
+        names: hint
+
+    class Direct(Machine):
+        names: Table[int, str]
+
+    aliased, direct = Aliased(), Direct()
+    aliased.names[1] = direct.names[1] = "ann"
+    assert list(aliased.write(aliased.capture())) == list(direct.write(direct.capture()))
+    assert bool(attributes_marked(Aliased, ByKey)) == is_marked

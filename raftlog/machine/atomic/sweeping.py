@@ -1,0 +1,295 @@
+"""`SweepingTransaction`: keeps a long call's memory bounded, without changing what the call sees.
+
+Every few megabytes, a sweep compares the open rows with their stored bytes:
+
+    changed      has other bytes                               stays, and counts towards the limit for changes
+    altered      differs in a way that will not be stored      stays, up to the same limit; then it is lost
+    referenced   is unchanged, but the call could change it    is held, and compared again at later sweeps
+    any other                                                  is forgotten
+
+Only fetching a lost row fails, so a single pass over a table of any size succeeds.
+"""
+
+import sys
+from collections.abc import Callable
+from itertools import compress, starmap
+from typing import Any, Final, TypeAlias
+
+from xxhash import xxh3_64_intdigest, xxh3_128_digest
+
+from raftlog.machine.atomic import limits, transaction
+from raftlog.machine.atomic.comparison import compare
+from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
+from raftlog.machine.atomic.references import find_unreachable
+from raftlog.machine.atomic.transaction import ABSENT, Mode, OpenTable, Slot, StoredTable, Transaction
+from raftlog.machine.atomic.unstored import large_attributes
+from raftlog.machine.atomic.value_codec import ValueCodec
+
+_MAX_UNMEASURED: Final = 4
+"""The number of rows that a command may use before they are measured. Most commands end sooner."""
+_BATCH_BYTES: Final = 64 << 10
+_QUERY: Final = Mode.QUERY
+_Slots: TypeAlias = dict[bytes, Slot]
+
+
+class SweepingTransaction(Transaction):
+    """A transaction from the feature level `STORES_WHOLE_ROWS` on, and that of every query.
+
+    Invariant: the times of sweeps, the limits and the lost rows do not depend on unchanged `held` rows, because garbage
+    may hold a row on one replica only. A held row that changes was really reachable, so all replicas have held it.
+    """
+
+    __slots__ = ("_lost", "_measured", "_sweeps", "_unmeasured")
+    is_strict = True
+
+    def __init__(self, mode: Mode) -> None:
+        Transaction.__init__(self, mode)
+        self._unmeasured: dict[Slot, ValueCodec] = {}
+        self._measured: list[tuple[Slot, ValueCodec]] = []
+        self._sweeps = 0
+        self._lost: _LostRows | None = None
+        """None until the altered rows exceed the limit."""
+
+    def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
+        opened, codec = self._tables.get(table) or self._open(table), table.type.values
+        if (slot := opened.slots.get(key)) is None and codec.is_constant and self._lost is None:
+            return ABSENT if (stored := stored or table.rows.get(key)) is None else codec.decode(stored)
+        if (
+            len(self._unmeasured) >= _MAX_UNMEASURED or (slot is None and self._room < 0)
+        ) and self._make_room():
+            slot, stored = opened.slots.get(key), None
+        if slot is not None:
+            self._note_use(slot, codec)
+            return slot.value
+        if (stored := stored or table.rows.get(key)) is None:
+            return ABSENT
+        if self._lost is not None:
+            self._lost.check(table, key)
+        value = opened.held.pop(key).value if key in opened.held else codec.decode(stored)
+        opened.slots[key] = slot = Slot(value, stored, False, size := len(stored))
+        self._room -= ROW_OVERHEAD + len(key) + size
+        if self.mode is not _QUERY:
+            self._unmeasured[slot] = codec
+        return value
+
+    def store_rows(self) -> None:
+        if self._sweeps:
+            for table, opened in self._tables.items():
+                opened.held = _compare(table, opened.held)[0]
+        Transaction.store_rows(self)
+
+    def _slot_to_assign(self, table: StoredTable, opened: OpenTable, key: bytes) -> Slot:
+        if len(self._unmeasured) >= _MAX_UNMEASURED or (self._room < 0 and key not in opened.slots):
+            self._make_room()
+        if (slot := opened.slots.get(key)) is None:
+            slot = self._add_slot(table, opened, key)
+            if self._lost is not None:
+                self._lost.discard(table, key)
+        self._note_use(slot, table.type.values)
+        return slot
+
+    def _note_use(self, slot: Slot, codec: ValueCodec) -> None:
+        """Measure a row again soon, but ever more rarely, because a loop may use one large row in every round."""
+        slot.uses = uses = slot.uses + 1
+        if (uses < 8 or not uses & (uses - 1)) and self.mode is not _QUERY:
+            self._unmeasured[slot] = codec
+
+    def _make_room(self) -> bool:
+        """Charge what the latest rows have grown by. Sweep if that is due, and return whether it was."""
+        if measured := self._measured:
+            # A row may grow long after its use, so one earlier row stands for the others.
+            sample = measured[xxh3_64_intdigest(b"", len(measured)) % len(measured)]
+            self._room -= _MAX_UNMEASURED * _growth(*sample)
+        self._room -= sum(starmap(_growth, self._unmeasured.items()))
+        measured += self._unmeasured.items()
+        self._unmeasured.clear()
+        if is_due := self._room < 0:
+            self._sweep()
+        return is_due
+
+    def _sweep(self) -> None:
+        self._sweeps += 1
+        self._measured.clear()
+        size, altered = 0, dict[StoredTable, _Slots]()
+        for table, opened in self._tables.items():
+            rows = opened.slots | {key: slot for key, slot in opened.held.items() if slot.due == self._sweeps}
+            changed = {key: slot for key, slot in rows.items() if not slot.stored}
+            if changed:
+                rows = {key: slot for key, slot in rows.items() if slot.stored}
+            changed |= self._forget_unchanged(table, rows)
+            if self.mode is Mode.BULK:
+                altered[table] = self._forget_unchanged(table, self._store_early(table, changed))
+            else:
+                altered[table] = {key: slot for key, slot in changed.items() if self._is_altered(table, slot)}
+            size += _size({key: slot for key, slot in opened.slots.items() if not slot.stored})
+            self._check_size(table, size)
+        size += self._limit_altered(altered)
+        if self.mode is Mode.BULK or self.mode is _QUERY:
+            self._limit_held()
+        if self.mode is _QUERY:  # no other replica has to agree
+            size += sum(_size(opened.held) for opened in self._tables.values()) // 4
+        self._plan_sweep(size)
+
+    def _forget_unchanged(self, table: StoredTable, rows: _Slots) -> _Slots:
+        """Forget or hold the rows that equal their stored bytes in every way. Return the others, which are open."""
+        opened, (different, referenced) = self._tables[table], _compare(table, rows)
+        for key in opened.held.keys() & rows.keys():
+            del opened.held[key]
+        opened.slots = {key: slot for key, slot in opened.slots.items() if key not in rows} | different
+        self._hold(opened, referenced)
+        return different
+
+    def _hold(self, opened: OpenTable, rows: _Slots) -> None:
+        for slot in rows.values():
+            slot.pause = 8 * slot.pause or 1
+            slot.due = self._sweeps + slot.pause
+        opened.held |= rows
+
+    def _is_altered(self, table: StoredTable, slot: Slot) -> bool:
+        """Measure a row that may differ from its stored bytes, and return whether none of its changes need storing."""
+        codec = table.type.values
+        data = _try(codec.encode, slot.value)
+        slot.size = slot.size if data is None else len(data)
+        if slot.is_assigned or self.mode is _QUERY:
+            return not slot.is_assigned
+        # A command may shrink more bytes than would fit into memory, so a changed row keeps only their digest.
+        slot.digest = slot.digest or xxh3_128_digest(slot.stored or b"")
+        is_same = data is not None and xxh3_128_digest(data) == slot.digest
+        slot.stored = (is_same and _try(lambda value: codec.to_store(value, data, True), slot.value)) or b""
+        return bool(slot.stored)
+
+    def _store_early(self, table: StoredTable, rows: _Slots) -> _Slots:
+        """Store the valid rows, and return those that exist. The call may still correct the invalid rows."""
+        opened, codec, stored, excess = self._tables[table], table.type.values, _Slots(), 0
+        for key, slot in sorted(rows.items()):
+            data = _try(lambda value: codec.to_store(value, None, True), slot.value)
+            if data is None or len(data) > limits.MAX_ROW_BYTES:
+                slot.stored = slot.stored and b""
+                if data and (excess := excess + len(data)) > limits.MAX_CHANGED_BYTES:
+                    raise TableLimitExceeded(table.type.place, "row", len(data), limits.MAX_ROW_BYTES)
+                continue
+            if data != slot.stored or not data:
+                self._put_early(table, key, slot, data or None)
+            if data:
+                slot.stored, slot.size, slot.is_assigned, stored[key] = data, len(data), False, slot
+            else:
+                del opened.slots[key]
+        return stored
+
+    def _limit_altered(self, altered: dict[StoredTable, _Slots]) -> int:
+        """Give up the altered rows once they have exceeded the limit. Return the size of those that stay."""
+        if self._lost is None:
+            size, attributes = 0, dict[int, int]()
+            for table, rows in altered.items():
+                find = table.type.values.find_unstored
+                for key, slot in rows.items():
+                    size += ROW_OVERHEAD + len(key) + max(slot.size, len(slot.stored or b""))
+                    attributes |= large_attributes(find(slot.value) if find else ())
+            if (size := size + sum(attributes.values())) <= limits.MAX_CHANGED_BYTES:
+                return size
+            self._lost = _LostRows()
+        for table, rows in altered.items():
+            for key in _compare(table, rows, is_exact=False)[0]:
+                self._lost.add(table, key)
+            opened = self._tables[table]
+            for key in rows:
+                del opened.slots[key]
+            if self.mode is not _QUERY:  # a later change of a field must still be stored
+                for key in compress(list(rows), find_unreachable(list(rows.values()), may_share=False)):
+                    del rows[key]
+                self._hold(opened, rows)
+        return 0
+
+    def _limit_held(self) -> None:
+        """Beyond the limit, end the aliases that keep the unchanged rows of a query or a migration in memory.
+
+        A query may collect a small part of each large row, and a migration's new rows share parts with the old rows.
+        """
+        tables = self._tables | (self.predecessor._tables if self.predecessor is not None else {})
+        if sum(_size(each.held) for each in tables.values()) <= (self._max_held or limits.MAX_CHANGED_BYTES):
+            return
+        rows = list[tuple[_Slots, bytes]]()
+        for table, opened in tables.items():
+            different = _compare(table, opened.held, is_exact=self._lost is None)[0]
+            rows += [
+                (opened.held, key)
+                for key, slot in opened.held.items()
+                if (key not in different or (self._lost is not None and self._lost.has(table, key)))
+                and _try(table.type.values.encode, slot.value) == slot.stored
+            ]
+        slots = [held[key] for held, key in rows]
+        if self.mode is _QUERY:
+            alone, *counts = (sys.getrefcount(slot.value) for slot in (Slot([], None), *slots))
+            unreachable = [count == alone for count in counts]
+        else:
+            unreachable = find_unreachable(slots, may_share=True, is_transitive=True)
+        for held, key in compress(rows, unreachable):
+            del held[key]
+        self._max_held = transaction.SWEEP_BYTES + 2 * sum(_size(each.held) for each in tables.values())
+
+
+class _LostRows:
+    """A set of rows, in 14 bytes of a hash for each."""
+
+    def __init__(self) -> None:
+        self._buckets: dict[tuple[StoredTable, bytes], bytes] = {}
+
+    def has(self, table: StoredTable, key: bytes) -> bool:
+        digest = xxh3_128_digest(key)
+        return digest[2:] in self._buckets.get((table, digest[:2]), b"")
+
+    def add(self, table: StoredTable, key: bytes) -> None:
+        digest = xxh3_128_digest(key)
+        self._buckets[table, digest[:2]] = self._buckets.get((table, digest[:2]), b"") + digest[2:]
+
+    def discard(self, table: StoredTable, key: bytes) -> None:
+        digest = xxh3_128_digest(key)
+        if bucket := self._buckets.get((table, digest[:2])):
+            self._buckets[table, digest[:2]] = bucket.replace(digest[2:], b"")
+
+    def check(self, table: StoredTable, key: bytes) -> None:
+        if self.has(table, key):
+            raise TypeError(
+                f"this call cannot fetch a row of {table.type.place} again, because it has changed more than "
+                f"{limits.MAX_CHANGED_BYTES:,} bytes of rows in ways that are not stored: keep temporary values in "
+                "a local dict, or use each row only once"
+            )
+
+
+def _compare(table: StoredTable, rows: _Slots, *, is_exact: bool = True) -> tuple[_Slots, _Slots]:
+    """Return the rows that differ from their stored bytes, and the referenced rows among the others."""
+    keys, slots = list(rows), list(rows.values())
+    stored = [slot.stored or b"" for slot in slots]
+    step = 1 + _BATCH_BYTES * len(rows) // (1 + ROW_OVERHEAD * len(rows) + sum(map(len, stored)))
+    results = _Slots(), _Slots()
+    for start in range(0, len(rows), step):
+        copies = list(map(table.type.values.decode, stored[start : start + step]))
+        findings = compare(slots[start : start + step], copies, is_exact=is_exact)
+        for result, positions in zip(results, findings, strict=True):
+            result |= {keys[start + at]: slots[start + at] for at in sorted(positions)}
+    return results
+
+
+def _growth(slot: Slot, codec: ValueCodec) -> int:
+    """Measure a row, and return the bytes that it has gained since the last time."""
+    size = len(_try(codec.encode, slot.value) or b"")
+    if codec.find_unstored is not None and (objects := codec.find_unstored(slot.value)):
+        size += sum(large_attributes(objects).values())
+    if (growth := size - slot.size) <= 0:
+        return 0
+    slot.size = size
+    return growth
+
+
+def _size(rows: _Slots) -> int:
+    return ROW_OVERHEAD * len(rows) + sum(map(len, rows)) + sum([slot.size for slot in rows.values()])
+
+
+def _try(encode: Callable[[Any], bytes], value: Any) -> bytes | None:
+    """Return a row's bytes, which are empty for a removed row, or None for an invalid value."""
+    try:
+        return b"" if value is ABSENT else encode(value)
+    except (MemoryError, RecursionError):
+        raise
+    except Exception:  # noqa: BLE001 - a codec runs the hooks of the user's classes
+        return None
