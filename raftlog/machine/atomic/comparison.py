@@ -44,12 +44,14 @@ class Findings(NamedTuple):
     """Among the other rows, those with a mutable part that something else refers to, if only garbage."""
 
 
-def compare(holders: Sequence[Any], copies: list[Any], *, is_exact: bool = True) -> Findings:
+def compare(
+    holders: Sequence[Any], copies: list[Any], *, is_exact: bool = True, with_caches: bool = True
+) -> Findings:
     """Compare the `value` of each holder with its copy.
 
-    Without `is_exact`, cached properties are ignored, and so is what decoding normalizes, such as 1 to 1.0.
+    Without `is_exact`, what decoding normalizes is ignored, such as 1 to 1.0.
     """
-    walk = _Walk(is_exact)
+    walk = _Walk(is_exact, with_caches)
     walk.pending.append(_Column(list(range(len(copies))), list(map(attrgetter("value"), holders)), copies))
     while walk.pending:
         walk.visit(walk.pending.pop())
@@ -75,10 +77,11 @@ class _Column(NamedTuple):
 
 
 class _Walk:
-    def __init__(self, is_exact: bool) -> None:
+    def __init__(self, is_exact: bool, with_caches: bool) -> None:
         self.pending: list[_Column] = []
         self.different: set[int] = set()
         self._is_exact = is_exact
+        self._with_caches = with_caches
         self._parts = _Column([-1], [[]], [None])
         """An entry for each reference to a mutable part. The first entry has none, and calibrates the counts."""
         self._partners: dict[tuple[int, int], int] = {}
@@ -186,7 +189,7 @@ class _Walk:
     def _add_attributes(self, cls: type, dicts: _Column) -> None:
         self._count_references(dicts)
         for name in sorted(set[str]().union(*dicts.values, *dicts.copies)):
-            if self._is_exact or not is_cache(cls, name):
+            if self._with_caches or not is_cache(cls, name):
                 self.pending.append(dicts.apply(dict.get, name, MISSING))
 
 

@@ -189,7 +189,9 @@ class SweepingTransaction(Transaction):
                 return size
             self._lost = _LostRows()
         for table, rows in altered.items():
-            for key in _compare(table, rows, is_exact=False)[0]:
+            # A command must not see whether garbage has kept a row with 1 for 1.0. A row with a cache is held on
+            # every replica, because `StateCaches` refers to it.
+            for key in _compare(table, rows, is_exact=self.mode is Mode.COMMAND, with_caches=False)[0]:
                 self._lost.add(table, key)
             opened = self._tables[table]
             for key in rows:
@@ -210,7 +212,9 @@ class SweepingTransaction(Transaction):
             return
         rows = list[tuple[_Slots, bytes]]()
         for table, opened in tables.items():
-            different = _compare(table, opened.held, is_exact=self._lost is None)[0]
+            different = _compare(
+                table, opened.held, is_exact=self._lost is None, with_caches=self._lost is None
+            )[0]
             rows += [
                 (opened.held, key)
                 for key, slot in opened.held.items()
@@ -256,7 +260,9 @@ class _LostRows:
             )
 
 
-def _compare(table: StoredTable, rows: _Slots, *, is_exact: bool = True) -> tuple[_Slots, _Slots]:
+def _compare(
+    table: StoredTable, rows: _Slots, *, is_exact: bool = True, with_caches: bool = True
+) -> tuple[_Slots, _Slots]:
     """Return the rows that differ from their stored bytes, and the referenced rows among the others."""
     keys, slots = list(rows), list(rows.values())
     stored = [slot.stored or b"" for slot in slots]
@@ -264,7 +270,7 @@ def _compare(table: StoredTable, rows: _Slots, *, is_exact: bool = True) -> tupl
     results = _Slots(), _Slots()
     for start in range(0, len(rows), step):
         copies = list(map(table.type.values.decode, stored[start : start + step]))
-        findings = compare(slots[start : start + step], copies, is_exact=is_exact)
+        findings = compare(slots[start : start + step], copies, is_exact=is_exact, with_caches=with_caches)
         for result, positions in zip(results, findings, strict=True):
             result |= {keys[start + at]: slots[start + at] for at in sorted(positions)}
     return results

@@ -210,3 +210,9 @@ assert log
 raise TypeError(log)
 """
     assert str(run("command", script % 0)[1]) == str(run("command", script % 1)[1])
+
+
+@pytest.mark.parametrize("garbage", ["None", "files[0]"])
+def test_a_command_beyond_the_limit_does_not_see_which_rows_garbage_keeps(garbage):
+    script = f"garbage = {garbage}\nfor file in files.values(): file.tags = ()\nfiles[0]"
+    assert "cannot fetch a row" in str(run("command", script, size=LARGE)[1])
