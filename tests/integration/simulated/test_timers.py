@@ -1,6 +1,7 @@
 """The leader runs timers on time, in parts, and also after restarts and idle days."""
 
 import asyncio
+import re
 from unittest.mock import patch
 
 import pytest
@@ -135,6 +136,11 @@ async def test_a_timer_that_returns_an_error_is_reported(world: SimulatedCluster
     await wait_for_log_line(world, "is not run again: Jobs.work raised TableLimitExceeded")
     [condition] = queue.conditions()
     assert condition.name is Notice.TIMER_FAILED
-    assert "Jobs.work raised TableLimitExceeded" in condition.sentence
+    # Every role may read the sentence, so it has neither the timer's name nor the error's message.
+    assert re.fullmatch(
+        r"a timer has failed, and is not run again: Jobs\.work raised TableLimitExceeded at entry \d+\. "
+        r"See the node's log, and set the timer again",
+        condition.sentence,
+    )
     with patch("raftlog.node.applying.apply_queue.NOTICE_SPAN", SECOND):
         await until(lambda: not list(queue.conditions()), 2)

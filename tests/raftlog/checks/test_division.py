@@ -5,7 +5,18 @@ from typing import Annotated
 import msgspec
 import pytest
 
-from raftlog import ByKey, CheckFailed, Context, Copied, Machine, check_machine, command, encode_call, query
+from raftlog import (
+    ByKey,
+    CheckFailed,
+    Context,
+    Copied,
+    Machine,
+    MachineError,
+    check_machine,
+    command,
+    encode_call,
+    query,
+)
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.division import DivisionWarning, dry_run_division, find_division_problem
 from raftlog.checks.generate.logs import generate_log
@@ -230,3 +241,18 @@ def test_a_command_counts_as_checked_only_if_it_succeeds_on_some_copy():
     assert "in 2 recent calls, with KeyError" in none.failed[0]
     assert "in 1 recent call, with KeyError: 'user2'" in some.faults[0]
     assert (some.failed, every.faults) == ((), ())
+
+
+@pytest.mark.parametrize("users", [["nobody"], ["nobody", "user1"]])
+def test_a_declared_error_is_neither_a_check_nor_a_fault(users):
+    class NoAccount(MachineError):
+        pass
+
+    class Reminding(Shop):
+        @command(shard_by="user", errors=[NoAccount])
+        def remind(self, user: str) -> None:
+            if user not in self.spent:
+                raise NoAccount
+
+    report = dry_run(Reminding, PURCHASES, [encode_call(Reminding.remind, user) for user in users])
+    assert ("Reminding.remind" in report.unseen, report.faults) == ("user1" not in users, ())

@@ -6,12 +6,12 @@ import msgspec
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from raftlog import CheckFailed, Machine, Table, check_upgrade, command, encode_call, query
+from raftlog import CheckFailed, Event, Machine, Table, check_upgrade, command, encode_call, query
 from raftlog.archive.reading.commands import describe
 from raftlog.checks.formatting import call_text
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.takeover import StateLost
-from raftlog.machine.masking import MASK, masked_call
+from raftlog.machine.masking import MASK, masked_call, masked_value
 from raftlog.server.console.log_entries import entry_rows
 from tests.raftlog.machine.applying.test_takeover import shop, take_over
 from tests.support.logs import Log, sessionless
@@ -104,3 +104,23 @@ def test_a_rejected_takeover_names_only_the_place(container):
     with pytest.raises(StateLost) as loss:
         take_over(old, shop(rows=(container[str, LowerToken], dict)))
     assert str(loss.value) == f"Shop.rows[...].text would change from '{MASK}' to '{MASK}'"
+
+
+@pytest.mark.parametrize("place", ["parameter", "attribute", "row", "event", None])
+def test_one_secret_anywhere_in_a_class_masks_its_untyped_values(place):
+    def text_in(own):
+        return SecretStr if own == place else str
+
+    class Issued(Event):
+        token: text_in("event")
+
+    class Issuer(Machine):
+        emits = (Issued,)
+        last: text_in("attribute") | None = None
+        rows: Table[int, text_in("row")]
+
+        @command
+        def issue(self, token: text_in("parameter")) -> None: ...
+
+    for value in ("Zx81", b"Zx81", ["Zx81"], {"token": "Zx81"}):
+        assert masked_value(Issuer, value) == (MASK if place else value)

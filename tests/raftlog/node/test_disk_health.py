@@ -2,14 +2,16 @@
 
 import asyncio
 from contextlib import suppress
+from unittest.mock import patch
 
 import msgspec
 import pytest
 
+from raftlog.admin import Refused
 from raftlog.core.raft import Raft
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.node.snapshots.retention import Retention
-from raftlog.storage import DiskError
+from raftlog.storage import DiskError, DiskFull
 from tests.support.cluster import (
     SEGMENT,
     Host,
@@ -234,6 +236,32 @@ async def test_a_full_disk_can_hang_too(world: SimulatedCluster, hangs_in: str) 
     host.disk.capacity = capacity
     await until(lambda: node.serving and not node.wal.full)
     assert (await write(host)).kind is Kind.OK
+
+
+@cluster_test(seed=2)
+async def test_an_old_snapshot_is_no_success_while_the_log_has_no_space(world: SimulatedCluster) -> None:
+    leader, full = leader_of(world), follower_of(world)
+    operator, address = world.operator(), f"{full.name}:2"
+    allocate = full.disk.allocate
+
+    async def allocate_only_snapshots(name, *args, **options):
+        if ".seg" in name:
+            raise DiskFull("no space")
+        return await allocate(name, *args, **options)
+
+    async def snapshot_twice() -> None:
+        await operator.snapshot(address, 0)
+        await asyncio.sleep(2)
+        assert (await operator.snapshot(address, 0)).newest is not None
+
+    with patch.object(full.disk, "allocate", allocate_only_snapshots):
+        for _ in range(60):
+            assert (await write(leader, 4_000)).kind is Kind.OK
+        assert node_of(full).applied(0) < node_of(leader).applied(0)
+        with pytest.raises(Refused, match="may lack later writes: its disk is full"):
+            await snapshot_twice()
+    await wait_for_equal_states(world)
+    await snapshot_twice()
 
 
 def slow_down_syncs(host: Host, seconds: float) -> None:

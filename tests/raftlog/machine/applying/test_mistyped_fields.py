@@ -270,6 +270,35 @@ def caught(shop):
         raise Declined from None
 
 
+def halved_around_a_handler(shop, place):
+    def halve_at(own):
+        if own == place:
+            shop.orders[0].tax = 0.5
+            shop.orders[0].tax = 0
+
+    halve_at("before")
+    try:
+        halve_at("first")
+        if place:
+            halve_at("middle")
+            halve_at("last")
+    except TypeError:
+        raise Declined from None
+    else:
+        halve_at("else")
+    with suppress(KeyError):
+        halve_at("other handler")
+
+
+@pytest.mark.parametrize("place", ["before", "first", "middle", "last", "else", "other handler"])
+def test_exactly_the_lines_under_a_handler_of_type_errors_raise_at_once(place, monkeypatch):
+    def script(shop):
+        halved_around_a_handler(shop, place)
+
+    monkeypatch.setitem(globals(), "script", script)
+    assert Node().run(script) is (Kind.ERROR if place in ("first", "middle", "last") else Kind.OK)
+
+
 def without_earlier_value(shop):
     assign(line := object.__new__(Line), "count", 0.5)
     shop.rows[0].lines.append(line)

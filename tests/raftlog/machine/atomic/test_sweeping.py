@@ -190,6 +190,27 @@ def test_old_logs_keep_their_results(script, old_error, new_error):
     assert [error and type(error) for error in errors] == [old_error, new_error]
 
 
+@pytest.mark.parametrize("level", [10, 11])
+def test_the_initial_state_follows_the_rules_of_old_logs_at_every_level(level):
+    class Seeded(Machine):
+        files: Table[int, File]
+
+        def __init__(self):
+            self.files.update((key, File(bytes(LARGE))) for key in range(ROWS))
+            self.files[0].chunks.append(1)
+            list(self.files.range(1))  # a sweep forgets the chunk
+            self.files[1].tags += self.files[0].chunks
+            self.files[1].is_open = True
+
+        @command
+        def tags(self) -> list[int]:
+            return self.files[1].tags
+
+    machine = Seeded()
+    machine.reach_feature_level(level)
+    assert machine.tags() == []
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_garbage_does_not_change_when_a_command_meets_a_limit(seed):
     script = f"""

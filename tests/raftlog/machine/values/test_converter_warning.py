@@ -182,6 +182,40 @@ def test_a_check_runs_wherever_it_stands(kind, rule):
         assert_enforced(outer, outer(x={"k": valid}), outer(x={"k": invalid}))
 
 
+def test_validator_methods_are_inherited_unless_overridden():
+    class Ordered:
+        @model_validator(mode="after")
+        def ordered(self):
+            assert self.low <= self.high
+            return self
+
+    @dataclasses.dataclass
+    class Base:
+        low: int
+        high: int
+
+        @field_validator("low")
+        @classmethod
+        def limit(cls, value):
+            assert value > 0
+            return value
+
+    @dataclasses.dataclass
+    class Child(Base, Ordered):
+        pass
+
+    @dataclasses.dataclass
+    class Grandchild(Child):
+        @field_validator("high")
+        @classmethod
+        def limit(cls, value):
+            assert value < 9
+            return value
+
+    assert_enforced(Child, Child(1, 9), Child(0, 1), Child(2, 1))
+    assert_enforced(Grandchild, Grandchild(0, 1), Grandchild(1, 9), Grandchild(2, 1))
+
+
 def test_a_check_of_an_optional_object_sees_none():
     cls = holder("dataclass", int)
     assert_enforced(

@@ -463,6 +463,10 @@ async def test_a_standby_stays_a_candidate_while_it_installs_a_snapshot(world):
         await until(lambda: deployer_of(first).standby is None, 30, interval=0.02)
         status = deployer_of(first).status
         assert (status.stage, status.in_force) == ("ready", deployer_of(leader).status.in_force)
+        # The snapshot replaces the state, so the outcome of an earlier crossing no longer counts.
+        with patch.multiple(deployer_of(first)._last_standby, crossed=Mock(), cannot_cross=Mock()):
+            report = deployer_of(first)._own_report()
+        assert (report.crossed, report.cannot_cross) == (None, None)
         await until(lambda: deployer_of(first).is_in_force, 4)
         await restarting
     assert await pay(world) == [2]
