@@ -235,6 +235,10 @@ class FileReader:
     def _decode(self, text: str | None, what: str, *, is_bare: bool) -> bytes:
         """Return the bytes of a key or value. Plain words such as `true` are valid base64 too."""
         if self._is_base64 is False:
+            if not is_bare:
+                raise self._json.error(
+                    f"this is an export of {self.format}, which is in base64: leave out --plain"
+                )
             try:
                 return (text or "").encode()
             except UnicodeEncodeError:

@@ -76,3 +76,9 @@ def test_an_empty_result_has_no_keys() -> None:
 def test_a_bad_file_is_rejected_with_its_cause(content: str, cause: str) -> None:
     with pytest.raises(BadFile, match=cause):
         read(content)
+
+
+@pytest.mark.parametrize("text", [ETCD, CONSUL], ids=["etcd", "consul"])
+def test_an_export_is_never_read_as_plain_text(text: str) -> None:
+    with pytest.raises(BadFile, match="leave out --plain"):
+        list(FileReader(io.BytesIO(text.encode()), is_base64=False))
