@@ -10,9 +10,9 @@ from bench.yardstick_machine import Put, YardstickStore
 from raftlog.core.entry import Command, Entry, EntryKind, create_entry, decode_commands, encode_commands
 from raftlog.core.ids import META_GROUP, EntryId
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node.metrics import GroupCounts, Histogram, ResultCounts
 from raftlog.util.clock import SystemClock

@@ -27,10 +27,10 @@ from raftlog.core.settings import Settings
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.node import Node, NodeLimits
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.gc_tuning import GcTuner
 from raftlog.node.replay import ReplaySnapshotBuilder
 from raftlog.node.snapshots.retention import Retention
+from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.storage import LocalDisk, Wal, check_machine_name, load_or_create
 from raftlog.transport.limits import Lane

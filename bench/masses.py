@@ -19,7 +19,7 @@ from raftlog import Client, Context, Method, Subscription, encode_call
 from raftlog.checks.command_log import entry_of
 from raftlog.client.outcome import Ok
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.timer_table import command_to_fire
+from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.node.calls.scheduled_commands import MAX_TIMERS_PER_ENTRY
 from statemachines.kv import Changed, KeyValue
 from statemachines.lock import Locks

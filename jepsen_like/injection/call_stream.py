@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from jepsen_like.injection.traffic import ApplicationTraffic, Request
 from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId
-from raftlog.machine.idempotency import FIRST_KEY_ID
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.transport.client import frames

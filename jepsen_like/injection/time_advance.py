@@ -17,9 +17,9 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.leadership.log_clock import LogClock
 from raftlog.core.roles.leader import Leader
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.node import Node
 from raftlog.node.replica import Replica

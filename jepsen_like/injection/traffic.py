@@ -13,7 +13,7 @@ from jepsen_like.injection.timeline import Timeline, TimelineEvent
 from jepsen_like.util.suggestions import did_you_mean
 from raftlog import CallUnknown, Client, decode_result, encode_call
 from raftlog.core.ids import GroupId
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 
 Session: TypeAlias = tuple[GroupId, int]

@@ -20,13 +20,13 @@ from raftlog.checks.replay import stepped_factory, users_machine
 from raftlog.core.entry import Entry, encode_commands
 from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.call_errors import CallUnknown
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import merge_results, shard_of
 from raftlog.machine.state_machine import Context, StateMachine
-from raftlog.machine.timer_table import command_to_fire
 from raftlog.testing.loop import SimLoop, run
 
 Actions: TypeAlias = Sequence[tuple[int, int]]

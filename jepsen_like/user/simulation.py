@@ -15,8 +15,8 @@ from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.user_workload import UserWorkload
 from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.groups import MachineNotChanged
 from raftlog.node.splitting.driver import CANNOT_BE_DIVIDED
 from raftlog.testing.network import NetworkConditions
 

@@ -6,7 +6,7 @@ from itertools import groupby
 from raftlog.admin.figures import Figures
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.core.topology import machine_name_in
-from raftlog.machine.outbox import HandlerStatus
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
 

@@ -38,8 +38,8 @@ from raftlog.archive.reading.restore import write_cut
 from raftlog.archive.reading.sharded_past import ShardedPast
 from raftlog.core.entry import CommandId
 from raftlog.core.topology import machine_name_in
-from raftlog.machine.applying.fingerprint import fingerprint
-from raftlog.machine.applying.sources import code_of
+from raftlog.machine.code.fingerprint import fingerprint
+from raftlog.machine.code.sources import code_of
 from raftlog.machine.event import Position
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEAL

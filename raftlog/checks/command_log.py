@@ -12,8 +12,8 @@ import msgspec
 from raftlog.core.entry import Command, Entry, EntryKind, create_entry, encode_commands
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.state_machine import MACHINE
-from raftlog.machine.timer_table import command_to_fire
 
 START: Final[Micros] = 1_700_000_000_000_000
 """The log time before the first entry: 14 November 2023."""

@@ -35,7 +35,7 @@ from raftlog.checks.formatting import GENERAL_ADVICE, call_text, result_text, st
 from raftlog.checks.replay import Step, StepTrace, apply_in_steps, is_fault
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
-from raftlog.machine.applying.fingerprint import thread_locals
+from raftlog.machine.code.fingerprint import thread_locals
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.util.text import describe_error

@@ -26,8 +26,8 @@ from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.cli.waits import reporting_delays, reporting_wait
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
+from raftlog.machine.builtin.sessions import DEFAULT_TTL
 from raftlog.machine.naming import spec_of_class
-from raftlog.machine.sessions import DEFAULT_TTL
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
 from raftlog.transport.tls import BadTlsFiles, TlsFiles

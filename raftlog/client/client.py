@@ -27,12 +27,12 @@ from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.topology import GroupName
+from raftlog.machine.builtin.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.directory import ServedMachine, ShardedMachine, StableName
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Result
-from raftlog.machine.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport.address import check_ports

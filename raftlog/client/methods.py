@@ -18,6 +18,7 @@ from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import GroupId
+from raftlog.machine.builtin.sessions import NOT_RUN
 from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault
 from raftlog.machine.calls import (
     check_unconverted,
@@ -32,7 +33,6 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.sessions import NOT_RUN
 from raftlog.machine.sharding import merge_results, partial_command_reason
 from raftlog.machine.split_routing import WAS_SPLIT
 from raftlog.machine.state_machine import GROUPS

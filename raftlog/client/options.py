@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
-from raftlog.machine.sessions import DEFAULT_TTL
+from raftlog.machine.builtin.sessions import DEFAULT_TTL
 from raftlog.transport.client.frames import Routing
 from raftlog.util.aliases import former_keywords
 

@@ -60,7 +60,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
     client_id: int
     """The id (u64) of the client's session. 0 means no session, so retries are not deduplicated.
 
-    With the top bit set, this field and the next two carry an idempotency key (`raftlog.machine.idempotency`).
+    With the top bit set, this field and the next two carry an idempotency key (`raftlog.machine.builtin.idempotency`).
     """
     sequence: int
     """The command's number within its session, starting at 1."""

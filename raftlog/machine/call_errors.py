@@ -2,7 +2,7 @@
 
 import msgspec
 
-from raftlog.machine.idempotency import KEY_REUSED
+from raftlog.machine.builtin.idempotency import KEY_REUSED
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.rollback import NOTHING_CHANGED, UNEXPLAINED_FAULT
 from raftlog.machine.typed_machine import INVALID_ARGUMENT

@@ -1,6 +1,6 @@
 """The decorator `handler`, which marks a function that receives a state machine's events on its leader.
 
-`raftlog.machine.outbox` keeps the events until they are handled, and `raftlog.server.handlers` runs the functions.
+`builtin.outbox` keeps the events until they are handled, and `raftlog.server.handlers` runs the functions.
 """
 
 import inspect

@@ -21,10 +21,10 @@ from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.placement import Placement
 from raftlog.core.topology import GroupName
 from raftlog.core.versions import MANY_GROUPS, PLACES_GROUPS, OutdatedRelease, Versions
+from raftlog.machine.builtin.groups import FirstMachine, Groups, MachineNotChanged, may_be_removed_name
 from raftlog.machine.call_errors import CallError, CallFailed, call_error
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, class_names, event_name
-from raftlog.machine.groups import FirstMachine, Groups, MachineNotChanged, may_be_removed_name
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.naming import default_name, why_invalid_name
 from raftlog.machine.result import Refusal, Result

@@ -12,9 +12,9 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.raft import Raft
 from raftlog.core.ready import IndexRange, LoadEntries, Missing
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.context import GroupContext
-from raftlog.node.snapshots.restorer import StateRestorer
+from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.restorer import StateRestorer
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.transport.peer.connection_log import OnEvent
 

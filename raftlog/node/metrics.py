@@ -10,8 +10,8 @@ import msgspec
 from raftlog.core.ids import Index, Micros, Term
 from raftlog.core.ready import RoleChanged
 from raftlog.core.status import Status
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.directory import ServedMachine
-from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Kind, Result
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.rejection_types import BY_LEADER, REASONS, ErrorReply

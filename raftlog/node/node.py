@@ -32,7 +32,6 @@ from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.seal import SEALED
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import GROUPS, MACHINE, StateMachine
-from raftlog.node.applying.apply_queue import APPLY_SLICE
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Watchdog
 from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult, deliver_answer
@@ -68,6 +67,7 @@ from raftlog.node.snapshots.schedule import SnapshotAttempts
 from raftlog.node.snapshots.transfer import SnapshotSource
 from raftlog.node.splitting.driver import SplitDriver
 from raftlog.node.splitting.follower import SplitFollower
+from raftlog.node.state.apply_queue import APPLY_SLICE
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group

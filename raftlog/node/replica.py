@@ -45,15 +45,13 @@ from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
 from raftlog.core.witnesses import Witnesses
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
-from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE, StateMachine
-from raftlog.node.applying.apply_queue import APPLY_SLICE, Applied, ApplyQueue
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
-from raftlog.node.applying.quarantine import Quarantine
 from raftlog.node.applying.queries import Answer, Ask, WaitingQuery, deliver_answer
 from raftlog.node.applying.quota import QuotaWatch
 from raftlog.node.calls.blocked_machine import BlockedMachineHandler
@@ -71,14 +69,16 @@ from raftlog.node.limits import NodeLimits
 from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
 from raftlog.node.metrics import GroupCounts
+from raftlog.node.misplaced_keys import MisplacedKeys
 from raftlog.node.replica_health import ReplicaHealth
-from raftlog.node.results.misplaced_keys import MisplacedKeys
-from raftlog.node.results.replay_check import ReplayCheck
-from raftlog.node.results.state_recorder import StateRecorder
-from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.snapshots.transfer import SnapshotFetcher
+from raftlog.node.state.apply_queue import APPLY_SLICE, Applied, ApplyQueue
+from raftlog.node.state.quarantine import Quarantine
+from raftlog.node.state.replay_check import ReplayCheck
+from raftlog.node.state.restorer import StateRestorer
+from raftlog.node.state.state_recorder import StateRecorder
 from raftlog.node.state_comparison import StateDigests
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent

@@ -10,7 +10,7 @@ from raftlog.core.ids import Index, Micros
 from raftlog.core.leadership.reconfiguration import CatchUp
 from raftlog.core.message import Heartbeat
 from raftlog.core.raft import Raft
-from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.state.apply_queue import ApplyQueue
 
 
 class ReplicaHealth:

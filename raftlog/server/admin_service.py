@@ -45,10 +45,10 @@ from raftlog.core.membership_change import AddLearner, Change, Describe, Remove,
 from raftlog.core.placement import PlacementChange
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
-from raftlog.machine.applying.fingerprint import fingerprint
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result, encode_call, version_of
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.sharding import why_not_shardable

@@ -19,7 +19,7 @@ import msgspec
 import xxhash
 
 from raftlog import __version__
-from raftlog.machine.applying.dependencies import inputs, libraries
+from raftlog.machine.code.dependencies import inputs, libraries
 from raftlog.util.stray_files import is_stray
 
 _PACKAGE = Path(__file__).parents[1]

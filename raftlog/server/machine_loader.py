@@ -11,7 +11,7 @@ from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.class_warnings import warn_of_mistakes
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
-from raftlog.machine.applying.sources import import_pinned
+from raftlog.machine.code.sources import import_pinned
 from raftlog.machine.naming import SHORT_NAMES, why_not_importable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine

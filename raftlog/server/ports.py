@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from raftlog.admin.port import AdminPort, GrpcAdminPort
 from raftlog.core.ids import GroupId
-from raftlog.machine.applying.sources import pinned_imports
+from raftlog.machine.code.sources import pinned_imports
 from raftlog.node import Node
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
 from raftlog.node.codes import Codes

@@ -15,8 +15,8 @@ from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId
 from raftlog.core.status import Status
 from raftlog.core.versions import Versions
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.directory import ServedMachine
-from raftlog.machine.outbox import HandlerStatus
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.conditions import Condition, Notice, impairments

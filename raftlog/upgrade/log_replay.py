@@ -20,8 +20,8 @@ from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.old_state import OldCodeUnusable, Setup
-from raftlog.machine.applying.sources import BUNDLED, code_of
 from raftlog.machine.applying.takeover import Takeover
+from raftlog.machine.code.sources import BUNDLED, code_of
 from raftlog.machine.event import Position
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile

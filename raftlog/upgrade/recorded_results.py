@@ -15,9 +15,9 @@ from raftlog.core.ids import Index
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import StateMachine
-from raftlog.node.applying.apply_queue import CommandReports
 from raftlog.node.replay.file_readers import read_entries, read_snapshot
 from raftlog.node.results.expected_results import ExpectedResults, Mismatch
+from raftlog.node.state.apply_queue import CommandReports
 from raftlog.storage.result_log import GroupRecords
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest

@@ -18,6 +18,7 @@ from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import discard_machine
+from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Emitted, Event
@@ -27,7 +28,6 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
-from raftlog.machine.timer_table import command_to_fire
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.type_tree import is_native
 from raftlog.upgrade.flatten import (

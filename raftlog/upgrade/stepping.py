@@ -8,9 +8,9 @@ from raftlog.core.deployment import Code, Deployment, Marked
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.dependencies import inputs, libraries
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
+from raftlog.machine.code.dependencies import inputs, libraries
 from raftlog.machine.event import Emitted
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Result

@@ -339,7 +339,7 @@ FORMER_PATHS = {
     "raftlog.machine.applying.faults": """
         raftlog.machine.applying.interruption raftlog.machine.applying.reports
     """,
-    "raftlog.machine.applying.fingerprint": "raftlog.machine.applying.code",
+    "raftlog.machine.code.fingerprint": "raftlog.machine.applying.code",
     "raftlog.machine.applying.snapshot_check": "raftlog.machine.applying.readback",
     "raftlog.machine.applying.state_parts": "raftlog.machine.applying.parts",
     "raftlog.machine.command_catalog": "raftlog.machine.known_calls",
@@ -351,17 +351,18 @@ FORMER_PATHS = {
     "raftlog.machine.saving.strategy": "raftlog.machine.saving.chosen raftlog.machine.saving.composed",
     "raftlog.machine.saving.stream_format": "raftlog.machine.saving.snapshot raftlog.machine.snapshot",
     "raftlog.machine.serialization": "raftlog.machine.wire",
-    "raftlog.machine.sessions": """
+    "raftlog.machine.builtin.sessions": """
+        raftlog.machine.sessions
         raftlog.machine.answers raftlog.machine.session_table raftlog.machine.session_table.answers
         raftlog.machine.session_table.expiry_heap raftlog.machine.session_table.sessions
     """,
     "raftlog.machine.state_machine": "raftlog.machine.contract raftlog.machine.former_names",
     "raftlog.machine.timer_requests": "raftlog.machine.timer_changes",
     "raftlog.machine.typed_machine": "raftlog.machine.nesting raftlog.machine.typed",
-    "raftlog.node.applying.apply_queue": "raftlog.node.applying.command_reports",
+    "raftlog.node.state.apply_queue": "raftlog.node.applying.command_reports",
     "raftlog.node.applying.event_stream": "raftlog.node.applying.events raftlog.node.events",
     "raftlog.node.applying.machine_thread": "raftlog.node.applying.runner raftlog.node.applying.watchdog",
-    "raftlog.node.applying.quarantine": "raftlog.node.applying.doubts",
+    "raftlog.node.state.quarantine": "raftlog.node.applying.doubts raftlog.node.applying.quarantine",
     "raftlog.node.calls.blocked_machine": "raftlog.node.calls.overrun",
     "raftlog.node.calls.forwarding": "raftlog.node.calls.forwards",
     "raftlog.node.calls.read_queue": "raftlog.node.calls.waiters",
@@ -922,13 +923,13 @@ FORMER_NAMES = {
     """,
     "raftlog.machine.saving.plain_data": "WrittenClasses=CapturedBases encode_dated=encode_with_time_zones",
     "raftlog.machine.serialization": "nodes=walk_type objection=why_unsupported rewritten=map_deep",
-    "raftlog.machine.sessions": "Answers=ResultCache MOST_EXPIRED=MAX_EXPIRED charge=accounted_size",
+    "raftlog.machine.builtin.sessions": "Answers=ResultCache MOST_EXPIRED=MAX_EXPIRED charge=accounted_size",
     "raftlog.machine.state_machine": "MISFIT=MALFORMED_VERSION",
     "raftlog.machine.timer_requests": "LONGEST_NAME=MAX_NAME_LENGTH",
     "raftlog.machine.typed_machine": """
         NOT_FITTING=NO_MATCHING_METHOD is_deeper=is_nested_deeper name_in=method_name_in
     """,
-    "raftlog.node.applying.quarantine": "Doubts=Quarantine",
+    "raftlog.node.state.quarantine": "Doubts=Quarantine",
     "raftlog.node.applying.queries": "Question=WaitingQuery",
     "raftlog.node.calls.blocked_machine": "Overrun=BlockedMachineHandler",
     "raftlog.node.calls.error_replies": "refuse_all=reject_all",

@@ -21,9 +21,10 @@ STORED = """
     raftlog.admin.backup.format:Header raftlog.archive.files.format:Identity raftlog.archive.files.format:Batch
     raftlog.archive.files.format:Checkpoint raftlog.archive.files.format:SnapshotInfo raftlog.archive.files.format:Mark
     raftlog.client.cluster_file:ClusterFile raftlog.core.entry:Command raftlog.core.entry:AuthenticatedCommand
-    raftlog.machine.idempotency:_Chunk raftlog.machine.saving.stream_format:SnapshotHead
-    raftlog.machine.sessions:_Row raftlog.machine.sessions:_OwnedRow raftlog.machine.timer_table:_Chunk
-    raftlog.machine.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
+    raftlog.machine.builtin.idempotency:_Chunk raftlog.machine.saving.stream_format:SnapshotHead
+    raftlog.machine.builtin.sessions:_Row raftlog.machine.builtin.sessions:_OwnedRow
+    raftlog.machine.builtin.timer_table:_Chunk
+    raftlog.machine.builtin.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
     raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
     raftlog.machine.atomic.state:TableHead raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:_Record
     raftlog.server.splitting.trials:_Stored

@@ -4,7 +4,7 @@ import re
 
 from raftlog.core.settings import Settings
 from raftlog.machine import event
-from raftlog.machine.sessions import SessionLimits
+from raftlog.machine.builtin.sessions import SessionLimits
 from raftlog.node.calls.forwarding import MAX_REPLY_BYTES
 from raftlog.node.limits import NodeLimits
 from raftlog.server.services.limits import ServiceLimits

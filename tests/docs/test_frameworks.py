@@ -15,7 +15,7 @@ from websockets.sync.client import connect
 
 from jepsen_like.real.raft_cluster import raft_cluster
 from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry, reserve_ports
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from tests.docs.pages import python_blocks
 from tests.support.polling import wait_until

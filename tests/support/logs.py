@@ -10,11 +10,11 @@ from raftlog.core.ids import META_GROUP, EntryId, GroupId
 from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import TICK, command_to_fire
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Result
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import MACHINE, SESSIONS, StateMachine
-from raftlog.machine.timer_table import TICK, command_to_fire
 
 
 class Log:

@@ -53,7 +53,7 @@ from raftlog.admin import Joining
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.core.ids import GroupId
 from raftlog.core.settings import Settings
-from raftlog.machine.applying.sources import pinned_imports
+from raftlog.machine.code.sources import pinned_imports
 from raftlog.node.codes import Codes
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.server.errors import CannotServe

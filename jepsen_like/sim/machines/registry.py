@@ -15,7 +15,7 @@ from jepsen_like.sim.machines.table_journals import MigratedTableJournals, Table
 from jepsen_like.sim.machines.table_journals_edit import DearerMigratedTableJournals, DearerTableJournals
 from jepsen_like.sim.machines.topics import Records
 from jepsen_like.sim.plan import Plan
-from raftlog.machine.applying.sources import declare_code
+from raftlog.machine.code.sources import declare_code
 from raftlog.machine.state_machine import StateMachine
 
 CLASSES: Mapping[MachineName, Sequence[type[StateMachine]]] = {

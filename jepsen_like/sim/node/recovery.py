@@ -31,8 +31,8 @@ from raftlog.core.ready import Proposed
 from raftlog.core.roles.leader import Leader
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.handler import Handler, handlers_of
-from raftlog.machine.outbox import HandlerStatus
 from raftlog.node.conditions import Problem, impairments
 from raftlog.server.handlers.runner import MAX_BACKOFF_SECONDS
 from raftlog.storage.events.format import parse_group

@@ -48,8 +48,8 @@ from jepsen_like.sim.swarm.features import pairs_met
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Outcome, Run, Violation
 from raftlog.core.ids import Micros
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
-from raftlog.machine.sessions import Sessions
 from raftlog.storage import LogDamaged, StorageRefused
 from raftlog.testing.loop import SimDeadlock, SimLeak, SimLoop
 from raftlog.testing.loop import run as run_loop

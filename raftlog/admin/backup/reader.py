@@ -32,12 +32,12 @@ from raftlog.admin.backup.splits import has_lost_keys, required_entry
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.builtin.outbox import has_unhandled_events
+from raftlog.machine.builtin.timer_table import is_chunk_of_timers
 from raftlog.machine.naming import group_label
-from raftlog.machine.outbox import has_unhandled_events
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.seal import Seal
-from raftlog.machine.timer_table import is_chunk_of_timers
 from raftlog.storage.errors import LogDamaged, StorageRefused
 from raftlog.storage.snapshots import Manifest
 from raftlog.storage.snapshots.manifest import decode_manifest

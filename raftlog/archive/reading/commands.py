@@ -11,6 +11,7 @@ from raftlog.archive.moments import CommandRef, as_datetime
 from raftlog.archive.reading.history import MachineHistory
 from raftlog.archive.reading.past import Past, ReplayedEntry
 from raftlog.core.entry import Command, Entry
+from raftlog.machine.builtin.tables import TABLES, display_name
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
@@ -21,7 +22,6 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import MACHINE, StateMachine
-from raftlog.machine.tables import TABLES, display_name
 from raftlog.machine.typed_machine import Machine, method_name_in
 
 

@@ -14,7 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Final, TypeVar
 
 from raftlog.core.entry import Entry
-from raftlog.machine.applying.fingerprint import thread_locals
+from raftlog.machine.code.fingerprint import thread_locals
 
 T = TypeVar("T")
 

@@ -16,9 +16,9 @@ from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.client.blocking import BlockingClient
 from raftlog.core.topology import Topology, machine_name_in
+from raftlog.machine.builtin.outbox import HandlerStatus, Outbox
 from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.method import Method
-from raftlog.machine.outbox import HandlerStatus, Outbox
 from raftlog.machine.state_machine import OUTBOX
 from raftlog.util.text import printable
 

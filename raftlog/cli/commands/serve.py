@@ -33,7 +33,7 @@ from raftlog.cli.parameters import (
     SizeType,
 )
 from raftlog.core.settings import Settings
-from raftlog.machine.applying.sources import pinned_imports
+from raftlog.machine.code.sources import pinned_imports
 from raftlog.node.membership.removal import Removed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server import Address, BadMachine, BadOptions, CannotServe, ServeOptions

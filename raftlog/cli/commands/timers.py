@@ -13,9 +13,9 @@ from raftlog.cli.machine_choice import choose_machine, read_directory
 from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
+from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.call_errors import BadCommand, CallError, CallForbidden
 from raftlog.machine.state_machine import TIMERS
-from raftlog.machine.timer_table import Timers
 from raftlog.transport.client.consistency import Level
 from raftlog.util.text import printable
 

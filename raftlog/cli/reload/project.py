@@ -11,7 +11,7 @@ from itertools import islice
 from pathlib import Path
 
 from raftlog.client.cluster_file import FILE, ClusterFailed
-from raftlog.machine.applying.sources import Source
+from raftlog.machine.code.sources import Source
 from raftlog.util.syntax_trees import parse_source
 
 _MAX_FOLDERS = 2_000

@@ -16,7 +16,7 @@ from raftlog.cli.reload.spares import Spares
 from raftlog.cli.terminal import print_error, print_note
 from raftlog.client.cluster_file import ClusterFailed
 from raftlog.machine.applying.faults import MIGRATION_MANUAL
-from raftlog.machine.applying.sources import BUNDLED
+from raftlog.machine.code.sources import BUNDLED
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.naming import MachineFlag, default_name
 from raftlog.util.syntax_trees import parse_source

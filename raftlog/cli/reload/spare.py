@@ -17,7 +17,7 @@ import msgspec
 
 from raftlog.cli import main as run_command
 from raftlog.cli.reload.project import find_classes
-from raftlog.machine.applying.sources import Source, code_of, pin_for_good, sources_of
+from raftlog.machine.code.sources import Source, code_of, pin_for_good, sources_of
 from raftlog.machine.naming import MachineFlag
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import (

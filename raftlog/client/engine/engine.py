@@ -34,11 +34,11 @@ from raftlog.client.options import EngineOptions
 from raftlog.client.probes import ProbeStreams
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
+from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.event import BEGINNING, Position, history_of
-from raftlog.machine.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.sessions import NOT_RUN, PROBE
 from raftlog.machine.state_machine import GROUPS, SESSIONS
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (

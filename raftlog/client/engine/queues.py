@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
-from raftlog.machine.idempotency import FIRST_KEY_ID
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.state_machine import SESSIONS
 
 _MIN_FINISHED = 64

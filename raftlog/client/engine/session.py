@@ -16,10 +16,10 @@ import msgspec
 from raftlog.client.engine.pending_calls import COMMAND, PendingCall
 from raftlog.client.engine.queues import CallQueues
 from raftlog.core.ids import Index
+from raftlog.machine.builtin.sessions import LOST, PROBE, Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.seal import SEALED
-from raftlog.machine.sessions import LOST, PROBE, Sessions
 from raftlog.machine.state_machine import SESSIONS
 
 INQUIRY = 1 << 62

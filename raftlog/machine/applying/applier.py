@@ -59,13 +59,16 @@ from raftlog.machine.applying.faults import (
 )
 from raftlog.machine.applying.group_state import RestoredState, StateView, rebuild
 from raftlog.machine.applying.isolation import Isolation
-from raftlog.machine.applying.sources import code_of, serializer_of
 from raftlog.machine.applying.state_parts import digest_for_mark, digest_of_state, snapshot_version
+from raftlog.machine.builtin.outbox import Outbox
+from raftlog.machine.builtin.sessions import SessionLimits, Sessions
+from raftlog.machine.builtin.tables import Tables
+from raftlog.machine.builtin.timer_table import Timers
+from raftlog.machine.code.sources import code_of, serializer_of
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.leader_view import LeaderView
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.outbox import Outbox
 from raftlog.machine.protocols import CheckpointAt, KeepsFiles, KeepsTimes, LogClock, SharesFiles
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.saving.shared_file import SharedFile
@@ -80,7 +83,6 @@ from raftlog.machine.saving.stream_format import (
 )
 from raftlog.machine.seal import Seal, SealAction, SealChange
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.sessions import SessionLimits, Sessions
 from raftlog.machine.state_machine import (
     GROUPS,
     MACHINE,
@@ -90,9 +92,7 @@ from raftlog.machine.state_machine import (
     ApplyStopped,
     StateMachine,
 )
-from raftlog.machine.tables import Tables
 from raftlog.machine.timer_requests import TimerChange
-from raftlog.machine.timer_table import Timers
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.undo import Undo
 from raftlog.machine.values.cache_costs import CacheCosts

@@ -12,7 +12,7 @@ import msgspec
 
 from raftlog.core.versions import LEVEL, MIGRATES_ATOMICALLY
 from raftlog.machine.applying.atomic_access import find_store, remove_tables
-from raftlog.machine.applying.fingerprint import fingerprint
+from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
 from raftlog.machine.protocols import (
     FollowsFeatureLevel,

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import cache, cached_property
 from typing import Any, Final
 
-from raftlog.machine.applying.fingerprint import always_imported
+from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.syntax_trees import parse_source

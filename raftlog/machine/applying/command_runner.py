@@ -23,9 +23,12 @@ from raftlog.machine.applying.faults import (
     stops_applying,
 )
 from raftlog.machine.applying.mistyped_fields import MistypedFields
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
+from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
+from raftlog.machine.builtin.tables import RUNS_UNDER_SEAL, TABLES, Tables
+from raftlog.machine.builtin.timer_table import Timer
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.event import EventBuffer
-from raftlog.machine.idempotency import FIRST_KEY_ID
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
 from raftlog.machine.protocols import (
     BindsToSessions,
@@ -41,7 +44,6 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
-from raftlog.machine.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.state_machine import (
     MACHINE,
     MALFORMED_VERSION,
@@ -51,9 +53,7 @@ from raftlog.machine.state_machine import (
     Context,
     StateMachine,
 )
-from raftlog.machine.tables import RUNS_UNDER_SEAL, TABLES, Tables
 from raftlog.machine.timer_requests import KeptTimerChange, TimerChange
-from raftlog.machine.timer_table import Timer
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
 from raftlog.machine.undo import Undo
 

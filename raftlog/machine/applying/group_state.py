@@ -16,6 +16,8 @@ from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.versions import COMPOSES_STATE, Versions
 from raftlog.machine.applying.atomic_access import removing_tables_on_error
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.builtin.sessions import SessionLimits
+from raftlog.machine.builtin.tables import Tables, TablesView
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, part_for
@@ -28,9 +30,7 @@ from raftlog.machine.saving.stream_format import (
     StreamReader,
 )
 from raftlog.machine.seal import Seal
-from raftlog.machine.sessions import SessionLimits
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.tables import Tables, TablesView
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
 

@@ -23,9 +23,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftlog.machine.applying.fingerprint import always_imported
 from raftlog.machine.applying.mistyped_fields import MistypedFields, Update
 from raftlog.machine.applying.state_classes import MISSING, ClassFields, state_classes
+from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import is_model

@@ -13,7 +13,7 @@ import xxhash
 
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.applying.handler_modules import check_handler_modules
+from raftlog.machine.code.handler_modules import check_handler_modules
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState

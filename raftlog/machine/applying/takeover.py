@@ -17,7 +17,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.old_state import OldCodeUnusable
-from raftlog.machine.applying.stored_names import ChangedMeanings
+from raftlog.machine.code.stored_names import ChangedMeanings
 from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.event import encode_event
 from raftlog.machine.handler import handlers_of

@@ -1,10 +1,8 @@
 """Applies committed entries to the state machine, and runs queries against it.
 
-- `apply_queue`: applies entries in time slices.
 - `queries`: runs queries, and interrupts overdue queries.
 - `machine_thread`: the thread on which commands and queries run.
 - `event_stream`: stores emitted events for subscribers.
-- `quarantine`: withholds results that may differ from those of other replicas.
 - `quota`: warns before the state reaches its quota.
 - `table_watch`: the failures and sizes of an atomic class's tables.
 """

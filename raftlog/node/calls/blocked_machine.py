@@ -5,9 +5,9 @@ from collections.abc import Callable
 from raftlog.core.ids import Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.machine.result import Result
-from raftlog.node.applying.apply_queue import OVERRUN_TIMEOUT, ApplyQueue
 from raftlog.node.calls.read_queue import ReadQueue
 from raftlog.node.membership.leadership_transfer import TransferTracker
+from raftlog.node.state.apply_queue import OVERRUN_TIMEOUT, ApplyQueue
 from raftlog.util.first_run import observer
 
 

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import call_in, shard_rules
 from raftlog.machine.split_risks import PIPELINES, Risk

@@ -16,9 +16,9 @@ import msgspec
 from raftlog.core.entry import Command
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import MACHINE
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.queries import deliver_answer
 from raftlog.node.calls.batches import batch_size
+from raftlog.node.state.apply_queue import ApplyQueue
 
 _Proceed = Callable[[Sequence[Command], Mapping[int, Result]], None]
 """Takes the commands of a batch, and the rejections by position."""

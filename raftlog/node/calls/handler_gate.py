@@ -8,8 +8,8 @@ from raftlog.core.ids import Micros, Term
 from raftlog.core.raft import Raft
 from raftlog.core.versions import HAS_HANDLERS
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.builtin.outbox import Declaration, Outbox, outbox_command
 from raftlog.machine.handler import handlers_of
-from raftlog.machine.outbox import Declaration, Outbox, outbox_command
 from raftlog.machine.result import Result
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE

@@ -9,10 +9,10 @@ from raftlog.core.raft import Raft
 from raftlog.machine.leader_view import QueuedCommands
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.command_gate import CommandGate
 from raftlog.node.context import GroupContext
+from raftlog.node.state.apply_queue import ApplyQueue
 
 
 class LeaderFeed:

@@ -17,8 +17,6 @@ from raftlog.machine.call_errors import CallTooLarge
 from raftlog.machine.event import history_of
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import GROUPS, MACHINE
-from raftlog.node.applying.apply_queue import ApplyQueue
-from raftlog.node.applying.quarantine import Quarantine
 from raftlog.node.calls.batches import (
     CommandBatch,
     CommandQueue,
@@ -38,6 +36,8 @@ from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import ELECTION_HEARTBEATS, TransferTracker
 from raftlog.node.metrics import GroupCounts
+from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.quarantine import Quarantine
 from raftlog.transport.peer.port import Forward, ForwardReply
 
 BATCHING_THRESHOLD = 32

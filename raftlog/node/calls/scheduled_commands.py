@@ -10,17 +10,17 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import TICK, Timer, command_to_fire
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import SESSIONS
-from raftlog.machine.timer_table import TICK, Timer, command_to_fire
 from raftlog.machine.typed_machine import method_name_in
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
+from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.transport.peer.connection_log import OnEvent
 
 MAX_TIMERS_PER_ENTRY: Final = 256

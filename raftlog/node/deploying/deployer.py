@@ -23,13 +23,13 @@ from raftlog.core.persistent_state import Recovered
 from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.applying.stored_names import stored_names
+from raftlog.machine.code.stored_names import stored_names
 from raftlog.node.codes import Codes
 from raftlog.node.conditions import Condition, Notice, Problem
-from raftlog.node.deploying.marks import Marks
 from raftlog.node.deploying.parts import ReplicaParts
 from raftlog.node.deploying.standby import Standby
 from raftlog.node.deploying.switching import Switching
+from raftlog.node.state.marks import Marks
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 

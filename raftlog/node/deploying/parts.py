@@ -6,13 +6,13 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, GroupId, Index
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.context import GroupContext
 from raftlog.node.replica_health import ReplicaHealth
-from raftlog.node.results.replay_check import ReplayCheck
-from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.schedule import SnapshotSchedule
+from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.replay_check import ReplayCheck
+from raftlog.node.state.restorer import StateRestorer
 
 
 class ReplicaParts(Protocol):

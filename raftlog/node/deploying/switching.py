@@ -18,8 +18,8 @@ from raftlog.core.deployment import (
 from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.quorum import Quorum
 from raftlog.core.ready import Proposed, TransferBegun
-from raftlog.node.deploying.marks import Marks
 from raftlog.node.deploying.parts import ReplicaParts
+from raftlog.node.state.marks import Marks
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
 MIN_CROSSING_TIME: Final[Micros] = 10_000_000

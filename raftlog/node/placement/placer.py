@@ -24,9 +24,9 @@ from raftlog.core.placement import (
     ReportRequest,
 )
 from raftlog.core.split import ParentReport, running_split
+from raftlog.machine.builtin.groups import Groups, ListRevision, MachineNotChanged, NewGroup, check_attachable
 from raftlog.machine.call_errors import CallError, CallFailed
 from raftlog.machine.calls import decode_result, encode_call
-from raftlog.machine.groups import Groups, ListRevision, MachineNotChanged, NewGroup, check_attachable
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.state_machine import StateMachine

@@ -9,7 +9,7 @@ from raftlog.core.ids import GroupId, NodeId
 from raftlog.core.placement import Placement, PlacementChange, PlacementPolicy
 from raftlog.core.split import running_split
 from raftlog.core.topology import GroupName
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.node.placement.planner import (
     ClusterState,
     NodeHealth,

@@ -15,7 +15,7 @@ from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.applying.isolation import DecimalSettings
-from raftlog.machine.applying.sources import Source
+from raftlog.machine.code.sources import Source
 from raftlog.machine.state_machine import StateMachine
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.worker import Importable, NotImportable, describe_machine

@@ -14,10 +14,10 @@ from pathlib import Path
 import msgspec
 
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
-from raftlog.machine.applying.sources import pinned_imports
 from raftlog.machine.applying.state_parts import digest_attributes
+from raftlog.machine.code.dependencies import libraries
+from raftlog.machine.code.sources import pinned_imports
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import ApplyStopped

@@ -1,9 +1,6 @@
 """Records what applying produces, and checks after a restart that the replay produces the same.
 
-- `replay_check`: records results, and halts a replica whose replay differs. Start here.
 - `expected_results`: compares a replay with the records, and describes the first difference.
-- `state_recorder`: records digests of the state, for differences that no result reveals.
-- `misplaced_keys`: reports entries that a shard stores but does not own.
 """
 
 REPLAY_DIFFERS_TEXT = "replay differs from what was acknowledged"

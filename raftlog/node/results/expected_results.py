@@ -14,8 +14,8 @@ from raftlog.core.digests import Unreproduced
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.fingerprint import own_fingerprint
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
+from raftlog.machine.code.fingerprint import own_fingerprint
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.digest_budget import digest_cost

@@ -4,5 +4,4 @@
 - `builders`: the two ways to take a snapshot, by capture and by replay.
 - `transfer`: serves snapshots to peers, and fetches snapshots from them.
 - `event_transfer`: copies the retained events of a placed group along with a snapshot.
-- `restorer`: rebuilds the state from a snapshot.
 """

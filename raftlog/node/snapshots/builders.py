@@ -23,8 +23,8 @@ import msgspec
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.fingerprint import own_fingerprint
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
+from raftlog.machine.code.fingerprint import own_fingerprint
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile

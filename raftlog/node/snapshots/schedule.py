@@ -17,9 +17,9 @@ from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
-from raftlog.machine.applying.sources import pinned_sources
+from raftlog.machine.code.dependencies import libraries
+from raftlog.machine.code.sources import pinned_sources
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import CheckpointAt, KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile

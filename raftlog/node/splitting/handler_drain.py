@@ -3,7 +3,7 @@
 from typing import Final, NamedTuple
 
 from raftlog.core.ids import Index, Micros
-from raftlog.machine.outbox import Outbox
+from raftlog.machine.builtin.outbox import Outbox
 
 MAX_PAUSE: Final[Micros] = 2_000_000
 """The max time for which commands wait for handlers."""

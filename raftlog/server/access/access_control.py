@@ -15,10 +15,10 @@ import msgspec
 
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.topology import machine_name_in
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method, read_call_name
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list

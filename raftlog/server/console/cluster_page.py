@@ -24,7 +24,7 @@ from raftlog.admin.status import (
 )
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.machine.directory import NoSuchMachine
-from raftlog.node.applying.apply_queue import RECENT_ENTRIES
+from raftlog.node.state.apply_queue import RECENT_ENTRIES
 from raftlog.pb.admin_pb2 import StatusReply
 from raftlog.server.access import AccessRole
 from raftlog.server.access.redaction import visible_status

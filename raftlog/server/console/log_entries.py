@@ -7,13 +7,13 @@ import msgspec
 
 from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
+from raftlog.machine.builtin.tables import TABLES, display_name
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import MACHINE, StateMachine
-from raftlog.machine.tables import TABLES, display_name
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.console.page import explain, sentence
 from raftlog.util.text import printable

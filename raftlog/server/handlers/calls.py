@@ -11,10 +11,10 @@ import msgspec
 from raftlog.core.entry import HANDLER
 from raftlog.core.ids import GroupId
 from raftlog.core.topology import machine_name_in
+from raftlog.machine.builtin.idempotency import REJECTED, key_fields
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.calls import decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
-from raftlog.machine.idempotency import REJECTED, key_fields
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
 from raftlog.machine.sharding import NoShardKey
@@ -36,7 +36,7 @@ class HandlerCalls:
 
     A command that was rejected or given up frees its number, so a retry has the same key, whichever attempt or leader
     sends the retry. With a new key, the next leader would get the old key's error for a command that has since
-    succeeded. The retry has a higher round instead: see `raftlog.machine.idempotency`.
+    succeeded. The retry has a higher round instead: see `raftlog.machine.builtin.idempotency`.
     """
 
     def __init__(self, dispatcher: Dispatcher, group: GroupId, handler: Handler, key: str) -> None:

@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId
+from raftlog.machine.builtin.outbox import NextEvent, Outbox, outbox_command
 from raftlog.machine.call_errors import CallFailed, LeadershipLost
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.event import Position
 from raftlog.machine.handler import Delivery, Handler, handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.method import Method
-from raftlog.machine.outbox import NextEvent, Outbox, outbox_command
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.state_machine import OUTBOX
 from raftlog.node.replica import NoSuchGroup

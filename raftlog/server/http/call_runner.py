@@ -16,10 +16,10 @@ from aiohttp import web
 from raftlog.client.client import reflected_for
 from raftlog.client.methods import probe_encoded, run_encoded
 from raftlog.core.ids import GroupId
+from raftlog.machine.builtin.idempotency import key_alias
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result, is_query
 from raftlog.machine.errors import MachineError
-from raftlog.machine.idempotency import key_alias
 from raftlog.machine.json_calls import error_fields
 from raftlog.machine.json_form import Form
 from raftlog.machine.method import Call, Method

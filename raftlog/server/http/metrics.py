@@ -26,7 +26,7 @@ from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import FIGURES
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
-from raftlog.machine.outbox import HandlerStatus
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.result import Kind
 from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts

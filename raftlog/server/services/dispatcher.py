@@ -19,12 +19,12 @@ import msgspec
 
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
+from raftlog.machine.builtin.idempotency import NO_KEYS_YET, key_fields
+from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
-from raftlog.machine.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.seal import SEALED
-from raftlog.machine.sessions import NOT_RUN, PROBE
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, merge_results
 from raftlog.machine.split_routing import group_with_result, is_rejected_by_split

@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId
 from raftlog.core.split import replacing_split
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import call_in, shard_of
 from raftlog.machine.split_routing import WAS_SPLIT

@@ -16,7 +16,7 @@ import msgspec
 from raftlog.admin.values import CallSample, SplitUsage, TrialRecord
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.split import Split
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.node import Node
 from raftlog.node.conditions import Condition, Notice
 from raftlog.storage import Disk, DiskError, LogDamaged, StorageRefused

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from raftlog.core.entry import Command
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.calls import encode_call
-from raftlog.machine.groups import MachineNotChanged
 from raftlog.storage import StorageRefused
 from tests.integration.groups.machines import (
     Notes,

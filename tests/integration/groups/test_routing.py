@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from raftlog import CallFailed, Ok, SubscriptionRefused
+from raftlog.machine.builtin.groups import Groups
 from raftlog.machine.calls import encode_call
-from raftlog.machine.groups import Groups
 from raftlog.machine.result import Kind
 from raftlog.testing.client_link import SimDialer
 from tests.integration.groups.machines import (

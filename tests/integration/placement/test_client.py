@@ -27,7 +27,7 @@ from raftlog import (
 )
 from raftlog.client.address_picker import ReplicaPicker
 from raftlog.client.router import _GroupLink
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.builtin.groups import MachineNotChanged
 from statemachines.queue import Queue
 from tests.support.cluster import SMALL, client_of, cluster_test, leader_of, wait_for_log_line
 from tests.support.placement import (

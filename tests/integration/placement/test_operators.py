@@ -10,7 +10,7 @@ from raftlog.admin.members.placement import wait_for_placement
 from raftlog.admin.status import cluster_problem, cluster_warnings, machine_values
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.builtin.groups import MachineNotChanged
 from tests.support.cluster import cluster_test, follower_of, leader_of, wait_for_leader
 from tests.support.placement import (
     add_placed,

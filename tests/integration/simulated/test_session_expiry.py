@@ -6,9 +6,9 @@ import pytest
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, Micros
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.node.membership.leadership_transfer import NewLeader
 from tests.support.cluster import (

@@ -142,5 +142,5 @@ async def test_a_timer_that_returns_an_error_is_reported(world: SimulatedCluster
         r"See the node's log, and set the timer again",
         condition.sentence,
     )
-    with patch("raftlog.node.applying.apply_queue.NOTICE_SPAN", SECOND):
+    with patch("raftlog.node.state.apply_queue.NOTICE_SPAN", SECOND):
         await until(lambda: not list(queue.conditions()), 2)

@@ -9,9 +9,9 @@ import pytest
 from raftlog import Context, Machine, command, query, shard_of_key
 from raftlog.core.entry import Command
 from raftlog.core.split import KEEP_PARENTS, running_split
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.calls import encode_call
 from raftlog.machine.directory import MachineDirectory
-from raftlog.machine.groups import MachineNotChanged
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE

@@ -9,7 +9,7 @@ from jepsen_like.user.monitored_machine import SMALL_STATE, monitored_machines
 from raftlog import Context, Kind, Machine, encode_call, query
 from raftlog.checks.replay import stepped_factory
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from tests.support.logs import Log, sessionless, value_of
 

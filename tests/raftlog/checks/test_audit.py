@@ -11,7 +11,7 @@ from raftlog.checks.audit import Audit
 from raftlog.checks.replay import StateHashes
 from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from statemachines.counter import Counter
 from tests.raftlog.checks import careless as m

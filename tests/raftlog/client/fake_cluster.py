@@ -11,12 +11,12 @@ from raftlog.client import Client
 from raftlog.core.entry import Command
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
+from raftlog.machine.builtin.sessions import Session, SessionLimits, Sessions
 from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.sessions import Session, SessionLimits, Sessions
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.services import Service

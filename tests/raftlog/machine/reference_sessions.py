@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 import msgspec
 
 from raftlog.core.entry import Command
+from raftlog.machine.builtin.sessions import EXPIRED, GONE, SessionLimits
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import EXPIRED, GONE, SessionLimits
 
 
 @dataclass

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 
+from raftlog.machine.builtin.sessions import LOST, Sessions
 from raftlog.machine.call_errors import (
     SESSION_LOST,
     AnswerGone,
@@ -21,7 +22,6 @@ from raftlog.machine.calls import decode_result, encode_call, method_named, vers
 from raftlog.machine.method import command
 from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.sessions import LOST, Sessions
 from statemachines.counter import Counter
 from statemachines.kv import Item, KeyValue, Mismatch, Page
 

@@ -10,9 +10,9 @@ from raftlog.admin.values import ArchivedGroup, ArchiveReport
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.leadership.state_comparison import _TIMEOUT
 from raftlog.node.fork import ForkFailed
-from raftlog.node.results import state_recorder
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.node.snapshots import builders
+from raftlog.node.state import state_recorder
 from raftlog.server import archive_registry, data_directory
 from raftlog.server.http.metrics import ServerMetrics, families
 from raftlog.server.splitting.dry_run import CallRefused, dry_run_parent

@@ -11,8 +11,8 @@ from raftlog.core.placement import Placement
 from raftlog.core.split import Split
 from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
+from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.directory import ServedMachine
-from raftlog.machine.outbox import HandlerStatus
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.snapshots.retention import Retention

@@ -20,7 +20,7 @@ from raftlog import (
     query,
 )
 from raftlog.core.ids import META_GROUP
-from raftlog.node.applying.apply_queue import REBUILD_DELAY, ApplyQueue
+from raftlog.node.state.apply_queue import REBUILD_DELAY, ApplyQueue
 from raftlog.sqlite import disk_space
 from statemachines.sql import Sql, Statement
 from statemachines.sql.transaction_steps import Step, Transaction

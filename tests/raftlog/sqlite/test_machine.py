@@ -28,7 +28,7 @@ from raftlog import (
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import StateView
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS, AnswerBeside
 from raftlog.sqlite import transactions
 from raftlog.sqlite.errors import NotReplicable, TooManySteps

@@ -13,8 +13,8 @@ from raftlog.core.deployment import MARK, Record, Switch, encode_record
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, create_entry, encode_commands
 from raftlog.core.ids import META_GROUP, EntryId
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.sources import code_of
 from raftlog.machine.calls import encode_call
+from raftlog.machine.code.sources import code_of
 from raftlog.machine.undo import OriginalRun
 from raftlog.upgrade.log_replay import UNCHECKED, DigestsDiffer, LogReplay, OldCodes
 from raftlog.upgrade.source_store import SourceStore, find_stored_code

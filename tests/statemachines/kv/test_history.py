@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftlog import Context, Position
-from raftlog.machine.applying.fingerprint import sources
+from raftlog.machine.code.fingerprint import sources
 from statemachines import kv
 from statemachines.kv import HistoryLimits, KeyValue, NoHistory, NotKept, Put, past
 from statemachines.kv.watch import Watch

@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog import CallFailed, Machine, SubscriptionRefused, command, encode_call
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.machine.typed_machine import machine_methods
 from raftlog.pb import client_pb2 as pb

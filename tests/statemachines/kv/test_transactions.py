@@ -10,9 +10,9 @@ import pytest
 
 from raftlog import Context, Machine, MachineError, check_machine, command, decode_result, encode_call
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.state_machine import SESSIONS
-from raftlog.machine.timer_table import command_to_fire
 from statemachines import kv
 from statemachines.counter import Counter
 from statemachines.kv import Delete, DeletePrefix, Get, IfValue, IfVersion, Increment, KeyValue, Put, Scan

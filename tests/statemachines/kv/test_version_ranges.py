@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from raftlog import CallFailed, Context, Owns, shard_of_key
-from raftlog.machine.shard_identity import SHARD_IDENTITY, ShardIdentity
+from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
 from statemachines.kv import HistoryLimits, IfVersion, KeyValue, NotKept, Unsupported
 from statemachines.kv.live_copy import LiveCopy
 from statemachines.kv.version_ranges import merge_versions, offset_of

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from raftlog import Context
-from raftlog.machine.applying.fingerprint import sources
+from raftlog.machine.code.fingerprint import sources
 from statemachines.topics import Topics, outboxes
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.errors import Code, TopicsError

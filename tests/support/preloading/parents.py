@@ -94,7 +94,7 @@ def _preload(program):
     for name in (program, *forking.IMPORTS[program]):
         importlib.import_module(name)
     # Each node would parse these sources again.
-    fingerprint = importlib.import_module("raftlog.machine.applying.fingerprint")
+    fingerprint = importlib.import_module("raftlog.machine.code.fingerprint")
     for name, module in list(sys.modules.items()):
         if name.startswith("statemachines"):
             fingerprint.modules_used_by(module)

@@ -24,8 +24,8 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.membership_change import ImpossibleChange, next_membership
 from raftlog.core.ready import ChangeRefused, TransferBegun
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallFailed, CallUnknown
-from raftlog.machine.groups import MachineNotChanged
 from raftlog.server.admin_service import _why_still_needed
 
 _RETRY: Micros = 300_000

@@ -12,8 +12,8 @@ from jepsen_like.sim.node.world import World
 from raftlog.core.ids import Micros, NodeId
 from raftlog.core.placement import PlacementChange
 from raftlog.core.versions import STEERS_MOVES
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.groups import MachineNotChanged
 
 _POLL: Micros = 100_000
 

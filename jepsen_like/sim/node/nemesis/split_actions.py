@@ -17,8 +17,8 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.swarm import draw_fault
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.split import KEEP_PARENTS, Split
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.groups import MachineNotChanged
 
 _REQUEST_POLL: Micros = 200_000
 _STEP_POLL: Micros = 8_000

@@ -11,8 +11,8 @@ from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.nemesis.split_actions import aimed_faults
 from jepsen_like.sim.node.world import World
 from raftlog.core.ids import Micros
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.groups import MachineNotChanged
 from statemachines.topics.record_group import RecordGroup
 
 _REQUEST_POLL: Micros = 200_000

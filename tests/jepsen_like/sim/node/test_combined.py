@@ -24,7 +24,7 @@ from jepsen_like.sim.swarm.features import (
     pairs_met,
 )
 from raftlog import Context
-from raftlog.machine.outbox import Outbox
+from raftlog.machine.builtin.outbox import Outbox
 from statemachines.kv.history import History
 from statemachines.topics.compaction import Compactor
 from statemachines.topics.partition import Partition

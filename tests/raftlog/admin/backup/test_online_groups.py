@@ -15,7 +15,7 @@ from raftlog.admin.backup.rotation import BackupFolder
 from raftlog.admin.backup.writer import BackupWriter
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership_change import AddLearner
-from raftlog.machine.groups import MachineNotChanged
+from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.storage import StorageRefused
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.peer.bulk import PieceWanted

@@ -16,8 +16,8 @@ from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import BEGINS_HISTORY, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
+from raftlog.machine.builtin.groups import may_be_removed_name
 from raftlog.machine.calls import decode_result
-from raftlog.machine.groups import may_be_removed_name
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import Changed, HistoryLimits, KeyValue, Mismatch, NotKept
 from statemachines.kv.watch import Watch

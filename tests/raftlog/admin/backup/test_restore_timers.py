@@ -10,8 +10,8 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.core.membership_change import Demote
+from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.state_machine import TIMERS
-from raftlog.machine.timer_table import Timers
 from raftlog.testing.network import NetworkConditions
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.machine.timer_machines import Alarms

@@ -13,7 +13,7 @@ from raftlog.archive.files.format import SnapshotInfo
 from raftlog.core.deployment import Code
 from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.machine.applying.sources import sources_of
+from raftlog.machine.code.sources import sources_of
 from tests.raftlog.archive.sim_archivers import SECOND, archiving, count, counted, damage_in
 from tests.support.cluster import SimulatedCluster, cluster_test
 from tests.support.codes import HostCodes

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from raftlog.cli.reload.project import Project, find_classes, package_folders
-from raftlog.machine.applying.sources import Source
+from raftlog.machine.code.sources import Source
 
 
 def write(root, files):

@@ -12,10 +12,10 @@ import pytest
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS, AnswerBeside, Context
 from raftlog.machine.typed_machine import Machine
 from tests.support.logs import Log, opening, sessionless, value_of

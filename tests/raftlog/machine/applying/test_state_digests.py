@@ -5,7 +5,7 @@ import pytest
 from raftlog import Machine, command, decode_result, encode_call
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
 from statemachines.bank import Bank
 from statemachines.kv import KeyValue
 from statemachines.lock import Locks

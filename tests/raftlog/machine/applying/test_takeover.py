@@ -20,11 +20,11 @@ from raftlog import Context, Event, Machine, Table, command, handler
 from raftlog.core.deployment import Switch, encode_record
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.stored_names import stored_names
 from raftlog.machine.applying.takeover import StateLost, Takeover
+from raftlog.machine.builtin.outbox import Declaration
 from raftlog.machine.calls import encode_call
+from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.event import Emitted
-from raftlog.machine.outbox import Declaration
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from statemachines.kv import KeyValue
 from tests.support.codes import code_named

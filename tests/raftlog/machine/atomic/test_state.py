@@ -16,10 +16,10 @@ from raftlog.core.deployment import Switch, encode_record
 from raftlog.machine.applying import table_takeover
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.applying.stored_names import stored_names
 from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.atomic.state import MAGIC
 from raftlog.machine.atomic.store import store_of
+from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from tests.raftlog.machine.applying.test_takeover import CappedRow, NarrowerRow, Row, WiderRow, snapshot

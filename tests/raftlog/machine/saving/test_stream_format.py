@@ -9,8 +9,8 @@ import xxhash
 from raftlog.core.ids import META_GROUP, EntryId
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.fingerprint import fingerprint
 from raftlog.machine.calls import encode_call
+from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader, write_stream
 from statemachines.counter import Counter
 from tests.support.logs import Log, open_session, sessionless

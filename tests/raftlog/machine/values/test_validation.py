@@ -29,8 +29,8 @@ from raftlog import (
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import live_difference
+from raftlog.machine.builtin.idempotency import key_fields
 from raftlog.machine.call_errors import ArgumentsRefused
-from raftlog.machine.idempotency import key_fields
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson, form_of
 from raftlog.machine.older_json import decode_arguments

@@ -14,9 +14,10 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.state_machine import MACHINE
-from raftlog.node.applying import apply_queue, queries
+from raftlog.node.applying import queries
 from raftlog.node.applying.machine_thread import Runner
 from raftlog.node.applying.queries import Queries
+from raftlog.node.state import apply_queue
 from raftlog.util.clock import SystemClock
 
 NAPS: list[int] = []

@@ -12,8 +12,8 @@ from raftlog.core.settings import Settings
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.result import Kind
 from raftlog.node.membership.leadership_transfer import AskLeader, NewLeader, TransferFailed, TransferOutcome
-from raftlog.node.snapshots.restorer import StateRestorer
 from raftlog.node.snapshots.retention import Retention
+from raftlog.node.state.restorer import StateRestorer
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer.codec import encode_frame
 from tests.support.cluster import (

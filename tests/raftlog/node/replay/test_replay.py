@@ -20,9 +20,9 @@ from raftlog.core.ids import META_GROUP, ClusterId, EntryId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import HardState, SnapshotMeta
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.dependencies import libraries
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import encode_call
+from raftlog.machine.code.dependencies import libraries
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replay import ReplaySnapshotBuilder, spec_of
 from raftlog.node.snapshots.builders import (

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 import pytest
 
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.calls import encode_call
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import MACHINE, SESSIONS, TIMERS
-from raftlog.machine.timer_table import Timers
 from raftlog.server.access import Access, BadAccessList, Permit, identify_caller
 from statemachines.kv import DeletePrefix, Get, IfValue, KeyValue, Put
 from statemachines.topics.machine import Topics

@@ -12,9 +12,9 @@ import pytest
 
 from raftlog import NOW, CallFailed, Client, Kind, SubscriptionRefused, command, encode_call
 from raftlog.admin.certificates import Authority
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.state_machine import GROUPS, SESSIONS, TIMERS
-from raftlog.machine.timer_table import Timers
 from raftlog.machine.typed_machine import machine_methods
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.access import Access, AccessRole, Permit, fingerprint, identify_caller

@@ -10,12 +10,12 @@ import grpc
 import msgspec
 from msgspec import inspect as types
 
-from raftlog.machine.groups import Groups
-from raftlog.machine.idempotency import FIRST_KEY_ID
+from raftlog.machine.builtin.groups import Groups
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.result import Kind
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS
-from raftlog.machine.timer_table import Timers
 from raftlog.node.remote_view import REPLICA_VIEW, ViewRequest
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.client.consistency import LevelKind

@@ -19,9 +19,9 @@ from raftlog.admin import Operator
 from raftlog.admin.certificates import Authority
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.entry import Command
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.result import Kind
 from raftlog.machine.seal import SEALED
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.server import Address, Server
 from raftlog.transport.tls import TlsFiles

@@ -18,9 +18,9 @@ from raftlog.core.ids import ClusterId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import NoSpace
 from raftlog.core.versions import HAS_HANDLERS
-from raftlog.machine import idempotency
+from raftlog.machine.builtin import idempotency
+from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.event import Position
-from raftlog.machine.outbox import Outbox
 from raftlog.machine.state_machine import OUTBOX
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.testing.network import NetworkConditions

@@ -7,9 +7,9 @@ import pytest
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import ClusterId
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.sessions import Sessions
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.services import CallRefused, Code, Service, ServiceLimits
 from raftlog.testing.loop import run

@@ -4,10 +4,10 @@ from random import Random
 
 import pytest
 
-from raftlog.machine import outbox as module
+from raftlog.machine.builtin import outbox as module
+from raftlog.machine.builtin.outbox import Declaration, Outbox
+from raftlog.machine.builtin.tables import Tables
 from raftlog.machine.event import Emitted, Position
-from raftlog.machine.outbox import Declaration, Outbox
-from raftlog.machine.tables import Tables
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -25,7 +25,7 @@ import xxhash
 
 from raftlog import __version__
 from raftlog.core.deployment import Code
-from raftlog.machine.applying.fingerprint import digest_of
+from raftlog.machine.code.fingerprint import digest_of
 from raftlog.util.syntax_trees import parse_source
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")

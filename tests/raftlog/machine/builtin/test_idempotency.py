@@ -19,8 +19,7 @@ from raftlog import (
 )
 from raftlog.core.entry import HANDLER, OWN_NODE, AuthenticatedCommand, Command, encode_commands
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.calls import encode_call
-from raftlog.machine.idempotency import (
+from raftlog.machine.builtin.idempotency import (
     KEY_REUSED,
     MIN_RETENTION,
     RETENTION,
@@ -28,8 +27,9 @@ from raftlog.machine.idempotency import (
     key_alias,
     key_fields,
 )
+from raftlog.machine.builtin.sessions import EXPIRED, GONE, SessionLimits
+from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
-from raftlog.machine.sessions import EXPIRED, GONE, SessionLimits
 from raftlog.machine.state_machine import MACHINE
 from tests.support.cluster import client_of, cluster_test, current_leader, run_cluster, wait_for_equal_states
 from tests.support.logs import Log

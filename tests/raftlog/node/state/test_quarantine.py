@@ -17,7 +17,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result
 from raftlog.node import Node
-from raftlog.node.applying.quarantine import Quarantine
+from raftlog.node.state.quarantine import Quarantine
 from raftlog.storage.events import EventPortion
 from raftlog.transport.client.consistency import Level
 from tests.support.cluster import (

@@ -17,7 +17,7 @@ import msgspec
 from raftlog.core.entry import Command
 from raftlog.core.ids import Index, Micros
 from raftlog.core.versions import KNOWS_CALLERS, SPLITS_SHARDS
-from raftlog.machine.idempotency import IdempotencyKeys, is_chunk_of_keys
+from raftlog.machine.builtin.idempotency import IdempotencyKeys, is_chunk_of_keys
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import Context

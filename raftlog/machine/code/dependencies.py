@@ -17,7 +17,7 @@ from pathlib import Path
 
 import xxhash
 
-from raftlog.machine.applying.sources import BUNDLED, sources_of
+from raftlog.machine.code.sources import BUNDLED, sources_of
 from raftlog.util.syntax_trees import parse_source
 
 _MAX_NAME_LENGTH = 200

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.machine.applying.sources import code_of, import_pinned, pinned_imports, sources_of
+from raftlog.machine.code.sources import code_of, import_pinned, pinned_imports, sources_of
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 

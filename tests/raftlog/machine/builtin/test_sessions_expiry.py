@@ -10,13 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.core.entry import Command, EntryKind
-from raftlog.machine import sessions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
-from raftlog.machine.calls import encode_call
-from raftlog.machine.method import command
-from raftlog.machine.result import Kind
-from raftlog.machine.sessions import (
+from raftlog.machine.builtin import sessions
+from raftlog.machine.builtin.sessions import (
     DEFAULT_TTL,
     EXPIRED,
     LONGEST_TTL,
@@ -25,6 +22,9 @@ from raftlog.machine.sessions import (
     SessionLimits,
     Sessions,
 )
+from raftlog.machine.calls import encode_call
+from raftlog.machine.method import command
+from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import SESSIONS, ApplyStopped, Context
 from raftlog.machine.typed_machine import Machine
 from tests.support.logs import Log, numbered, sessionless, value_of

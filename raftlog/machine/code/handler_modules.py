@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from raftlog.machine.applying.fingerprint import always_imported
-from raftlog.machine.applying.sources import Source, sources_of
+from raftlog.machine.code.fingerprint import always_imported
+from raftlog.machine.code.sources import Source, sources_of
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine

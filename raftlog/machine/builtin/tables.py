@@ -12,13 +12,13 @@ from typing import Any, Final, TypeAlias, cast
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.versions import DECLARES_SHARDS, HAS_HANDLERS, HAS_TIMERS, MANY_GROUPS
-from raftlog.machine.groups import Groups
-from raftlog.machine.outbox import Outbox, is_chunk_of_outbox
+from raftlog.machine.builtin.groups import Groups
+from raftlog.machine.builtin.outbox import Outbox, is_chunk_of_outbox
+from raftlog.machine.builtin.sessions import SessionLimits, Sessions
+from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
+from raftlog.machine.builtin.timer_table import Timers, describe_timer_command, is_chunk_of_timers
 from raftlog.machine.seal import SEAL, describe_seal_change
-from raftlog.machine.sessions import SessionLimits, Sessions
-from raftlog.machine.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.state_machine import GROUPS, OUTBOX, SESSIONS, TIMERS
-from raftlog.machine.timer_table import Timers, describe_timer_command, is_chunk_of_timers
 from raftlog.machine.typed_machine import Machine, method_name_in
 
 

@@ -26,9 +26,9 @@ from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.split_risks import keyed_attributes
 from raftlog.machine.state_machine import MACHINE, TIMERS
-from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
+from raftlog.node.state.apply_queue import Applied, ApplyQueue
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
 

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import MachineRefused
 from raftlog.machine.applying.snapshot_check import check_restorable
-from raftlog.machine.applying.sources import sources_of
+from raftlog.machine.code.sources import sources_of
 from raftlog.machine.handler import handlers_of
 
 ORDERS = """

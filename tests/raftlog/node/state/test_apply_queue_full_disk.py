@@ -8,8 +8,8 @@ from pathlib import Path
 from raftlog import SqlMachine, command, encode_call
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.applier import Applier
-from raftlog.node.applying import apply_queue
-from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.state import apply_queue
+from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.testing.offload import InlineRunner
 from raftlog.util.clock import SystemClock
 from tests.support.logs import Log, sessionless

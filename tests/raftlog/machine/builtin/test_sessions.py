@@ -10,10 +10,10 @@ from raftlog.core.entry import AuthenticatedCommand, Command, Entry
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
+from raftlog.machine.builtin.sessions import EXPIRED, GONE, LOST, SessionLimits, Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import EXPIRED, GONE, LOST, SessionLimits, Sessions
 from raftlog.machine.state_machine import SESSIONS, Context
 from raftlog.machine.typed_machine import Machine
 from tests.raftlog.machine.reference_sessions import SlowSession, SlowTable

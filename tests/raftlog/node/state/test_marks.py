@@ -6,7 +6,7 @@ import pytest
 
 from raftlog.core.ids import META_GROUP
 from raftlog.core.membership_change import AddLearner
-from raftlog.node.deploying.marks import MARK_INTERVAL
+from raftlog.node.state.marks import MARK_INTERVAL
 from tests.raftlog.node.deploying.support import ENVIRONMENT, own_fees, pay, till_test, wait_until_ready
 from tests.support.cluster import as_member, follower_of, leader_of, node_of, wait_for_equal_states
 from tests.support.polling import until

@@ -19,12 +19,12 @@ from raftlog.machine.applying.state_parts import (
 )
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.digest_budget import BYTES_PER_MICROSECOND, digest_cost
 from raftlog.node.fork import ForkFailed
-from raftlog.node.results.replay_check import ReplayCheck
+from raftlog.node.state.apply_queue import Applied, ApplyQueue
+from raftlog.node.state.replay_check import ReplayCheck
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.text import describe_error
 

@@ -11,9 +11,9 @@ from raftlog.core.versions import HAS_TIMERS, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
-from raftlog.machine.sessions import Sessions
+from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.builtin.timer_table import TICK, Timers, command_to_fire
 from raftlog.machine.state_machine import SESSIONS, TIMERS
-from raftlog.machine.timer_table import TICK, Timers, command_to_fire
 from tests.raftlog.machine.timer_machines import Alarms
 from tests.support.logs import Log, feed, open_session, sessionless
 

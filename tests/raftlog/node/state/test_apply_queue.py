@@ -14,7 +14,7 @@ from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.result import Kind, Refusal
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying import queries
-from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.state.apply_queue import ApplyQueue
 from tests.support.logs import Log, sessionless
 from tests.support.polling import until
 

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftlog.machine.builtin.sessions import OVERHEAD, ResultCache, accounted_size
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sessions import OVERHEAD, ResultCache, accounted_size
 
 
 @dataclass(frozen=True)

@@ -13,9 +13,9 @@ from raftlog.machine.applying.atomic_access import remove_tables
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.schedule import SnapshotSchedule
+from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.storage import DiskError
 from raftlog.storage.snapshots import Manifest, SnapshotDamaged
 from raftlog.transport.peer.connection_log import WARNING, OnEvent

@@ -22,7 +22,7 @@ from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.deploying.parts import ReplicaParts
 from raftlog.node.digest_budget import digest_cost
 from raftlog.node.fork import ForkFailed
-from raftlog.node.results.state_recorder import SMALL_STATE
+from raftlog.node.state.state_recorder import SMALL_STATE
 
 MARK_INTERVAL: Final[Micros] = 60_000_000
 """The min time between a command and a mark that no replica has asked for."""

@@ -17,7 +17,6 @@ from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
-from raftlog.node.applying.apply_queue import Applied, ApplyQueue
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
@@ -31,6 +30,7 @@ from raftlog.node.results.expected_results import (
     expected_of,
     record_of,
 )
+from raftlog.node.state.apply_queue import Applied, ApplyQueue
 from raftlog.storage.result_log import GroupRecords, Header, ResultRecord, StateRecord
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import Machine, command
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.fingerprint import modules_used_by
+from raftlog.machine.code.fingerprint import modules_used_by
 
 
 class Unconfigured:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from raftlog.core.ids import Index, Micros
 from raftlog.core.raft import Raft
-from raftlog.node.applying.apply_queue import ApplyQueue
+from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import future_of_callback
 

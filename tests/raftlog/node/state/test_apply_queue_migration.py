@@ -10,13 +10,13 @@ from raftlog import Context, Machine, command
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
-from raftlog.machine.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
-from raftlog.node.applying import apply_queue as applying_module
-from raftlog.node.applying.apply_queue import ApplyQueue
 from raftlog.node.applying.machine_thread import ThreadRunner
+from raftlog.node.state import apply_queue as applying_module
+from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.util.clock import SystemClock
 from tests.support.cluster import (
     SimulatedCluster,

@@ -1,0 +1,7 @@
+"""Identifies the code of a user's class, and what that code depends on.
+
+- `sources`, `fingerprint`: the modules of a class, and their hash.
+- `dependencies`: the libraries, variables and files that a class uses.
+- `stored_names`: the names under which a class stores its values.
+- `handler_modules`: finds handlers that would not run.
+"""
