@@ -67,11 +67,6 @@ class ProgressBar:
             self._bar.remove_task(self._task)
         self._task = self._bar.add_task(what, total=total)
 
-    def set_completed(self, done: float) -> None:
-        """Set how much of the current step is done."""
-        assert self._task is not None, "nothing has begun"
-        self._bar.update(self._task, completed=done)
-
     def advance(self, what: str) -> None:
         """Advance the bar by one unit, and label it `what`."""
         assert self._task is not None, "nothing has begun"

@@ -15,9 +15,7 @@ from bench import (
     deployments,
     failover,
     groups,
-    growth,
     kv_history,
-    large,
     large_cluster,
     large_table,
     pauses,
@@ -151,16 +149,6 @@ def test_reads_of_every_level_are_measured(tmp_path: Path) -> None:
     assert all(row["rate"]["median"] > 0 for row in rows)
 
 
-@pytest.mark.accept
-def test_growth_is_measured_with_each_number_of_nodes(tmp_path: Path) -> None:
-    (tmp_path / "made").mkdir()
-    svg = tmp_path / "growth.svg"
-    found = run_for_json(tmp_path / "made", growth.main, f"--only nodes --quick --seconds 0.2 --svg {svg}")
-    assert [row["step"] for row in found["rows"]] == [step.name for step in growth.AXES["nodes"]]
-    assert found["missing"] == []
-    assert svg.read_text().startswith("<svg")
-
-
 @pytest.mark.slow
 def test_the_death_of_a_leader_is_measured(tmp_path: Path) -> None:
     found = run_for_json(tmp_path, failover.main, "--times 2")
@@ -182,25 +170,6 @@ def test_further_groups_are_measured(tmp_path: Path, monkeypatch: pytest.MonkeyP
     (cost,) = run_for_json(tmp_path, groups.main, "--groups 2 --seconds 0.5")
     assert cost["groups"] == 2
     assert min(cost["idle"], cost["memory"], cost["lone"], cost["beside_load"], cost["led_again"]) > 0
-
-
-@pytest.mark.accept
-def test_a_long_log_is_measured(tmp_path: Path) -> None:
-    log = run_for_json(tmp_path, large.main, "--only log --entries 1500 --log-keys 100")["log"]
-    assert log["applied"] >= 1000
-    assert log["peak_rss_mib"] > 10
-    assert log["restart_seconds"] > 0
-
-
-@pytest.mark.accept
-def test_snapshots_are_measured_and_a_node_that_catches_up_from_one(tmp_path: Path) -> None:
-    arguments = "--only replay --only feeding --keys 1000 --rounds 1 --seconds 2"
-    found = run_for_json(tmp_path, large.main, arguments)
-    (taken,) = found["snapshots"]
-    assert taken["bytes"] > 64_000
-    assert [pause["what"] for pause in taken["pauses"]] == ["no snapshot", "a snapshot"]
-    assert all(pause["batches"] > 1 for pause in taken["pauses"])
-    assert found["feeding"]["bytes"] > 64_000
 
 
 @pytest.mark.accept

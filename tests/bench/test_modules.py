@@ -15,7 +15,7 @@ LISTED = sorted(set(re.findall(r"`(bench\.\w+)`", (ROOT / "docs/contributing/ben
 
 
 def test_the_manual_lists_benchmarks() -> None:
-    assert "bench.growth" in LISTED
+    assert "bench.failover" in LISTED
 
 
 @pytest.mark.parametrize("module", LISTED)
@@ -29,16 +29,10 @@ def test_help_is_printed_without_measuring(module: str) -> None:
 @pytest.mark.parametrize(
     "command, printed",
     [
-        ("apply --rounds 1", "microseconds per command"),
-        ("archive calls 1", "the archiver took"),
-        ("archive day 24000", "values of 100 bytes"),
-        ("blocking --rounds 1 --seconds 0.1", "direct"),
-        ("crowd --files 256 --clients 300 --processes 1", "served"),
         ("kv_bulk --keys 1000", "export"),
         ("spread_transactions --rounds 1", "home"),
         ("sql --rounds 1 --seconds 0.2", "{"),
         ("starts --rounds 1", "import"),
-        ("stored_topics 0.02", "MB written"),
         ("topic_transactions", "at a time"),
         ("transactions --only raftlog --rounds 1", "one contended row"),
     ],
