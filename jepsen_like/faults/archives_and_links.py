@@ -19,6 +19,8 @@ class StoreTrouble(Fault, frozen=True, kw_only=True):
     how: Literal["down", "full", "slow", "lost-replies", "conflicts"]
     span: Micros
 
+    text = "the archive's store: {how}"
+
 
 class LoseArchive(Fault, frozen=True, kw_only=True):
     """The archive's store loses data: `all` files, the `identity` file, one `file`, or the end of one file (`damage`).
@@ -28,6 +30,8 @@ class LoseArchive(Fault, frozen=True, kw_only=True):
 
     how: Literal["all", "identity", "file", "damage"]
     place: float = 0.0
+
+    text = "the archive's store loses data: {how}"
 
 
 class RestartArchiver(Fault, frozen=True, kw_only=True):
@@ -40,9 +44,15 @@ class RestartArchiver(Fault, frozen=True, kw_only=True):
     down: Micros
     new_key: bool = False
 
+    @property
+    def text(self) -> str:
+        return "restart all archivers with a new key" if self.new_key else "kill archiver {number}"
+
 
 class ArchiveOnce(Fault, frozen=True, kw_only=True):
     """An operator runs `raftlog archive --once`, whether or not other archivers run."""
+
+    text = "archive --once"
 
 
 class CloneCluster(Fault, frozen=True, kw_only=True):
@@ -50,6 +60,8 @@ class CloneCluster(Fault, frozen=True, kw_only=True):
 
     The clone receives its own writes, and later starts an archiver on the store of the original cluster.
     """
+
+    text = "the cluster is cloned"
 
 
 TableChange: TypeAlias = Literal[
@@ -68,6 +80,8 @@ class ChangeTable(Fault, frozen=True, kw_only=True):
     """An operator changes the linked table, and retries until the change is acknowledged or the faults are over."""
 
     how: TableChange
+
+    text = "change the linked table: {how}"
 
 
 ArchiveFault: TypeAlias = StoreTrouble | LoseArchive | RestartArchiver | ArchiveOnce | CloneCluster

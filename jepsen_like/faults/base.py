@@ -1,5 +1,8 @@
 """`Fault`, the base class of all faults, and the values that every kind of fault uses."""
 
+from collections.abc import Iterator
+from typing import ClassVar, Final, Literal
+
 import msgspec
 
 from raftlog.core.ids import Micros
@@ -8,6 +11,9 @@ LEADER = "leader"
 """The name that stands for the node that leads when the fault begins."""
 FOREVER: Micros = 10**15
 """The duration of a fault that lasts until a test ends it: longer than any test may run."""
+ALL_TIERS: Final = ("core", "node", "real")
+NODE_FIELDS = ("node", "nodes", "sides", "origin", "origins", "target", "targets")
+"""The names of the fields in which a fault declares its targets."""
 
 
 class Skipped(Exception):
@@ -18,6 +24,30 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, tag=True, tag_field="faul
     """The base class of faults and operator actions. `at` is the virtual time at which the fault begins."""
 
     at: Micros
+
+    tiers: ClassVar[tuple[Literal["core", "node", "real"], ...]] = ("node",)
+    """Where a plan can inject the fault: into bare cores, simulated nodes or real processes."""
+    layer: ClassVar[Literal["process", "network", "clock", "disk"]] = "process"
+    """The part of the cluster that the fault affects, which selects its colour in plots."""
+
+    @property
+    def text(self) -> str:
+        """The template of the description. `{node}` stands for a field, and `{delay:span}` for a duration."""
+        raise NotImplementedError
+
+    def named_nodes(self) -> tuple[str, ...]:
+        """Return the names of the fault's targets, which may include `LEADER`."""
+        return tuple(_flattened(tuple(getattr(self, field, ()) for field in NODE_FIELDS)))
+
+
+def _flattened(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from _flattened(item)
+    else:
+        raise TypeError(f"{value!r} is not the name of a node, such as 'n1' or 'leader'")
 
 
 def name(fault: Fault) -> str:

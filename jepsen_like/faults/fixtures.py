@@ -29,9 +29,13 @@ class RollingUpgrade(Fault, frozen=True, kw_only=True):
     to: Any
     """The class, or a value for `raftlog serve --machine`."""
 
+    text = "upgrade {nodes} to {to}"
+
 
 class CompactEvents(Fault, frozen=True, kw_only=True):
     """The deletion of all retained events on all nodes, as if newer events had displaced them."""
+
+    text = "compact all events"
 
 
 class RejectSubscribers(Fault, frozen=True, kw_only=True):
@@ -39,11 +43,15 @@ class RejectSubscribers(Fault, frozen=True, kw_only=True):
 
     node: str
 
+    text = "{node} rejects subscribers"
+
 
 class CutOff(Fault, frozen=True, kw_only=True):
     """A partition between an application and all nodes. Nothing that either side sends meanwhile ever arrives."""
 
     application: str
+
+    text = "cut off {application}"
 
 
 class Delay(Fault, frozen=True, kw_only=True):
@@ -53,6 +61,12 @@ class Delay(Fault, frozen=True, kw_only=True):
     delay: Micros
     responses: bool = False
 
+    @property
+    def text(self) -> str:
+        return (
+            f"delay the {'responses' if self.responses else 'requests'} of {{application}} by {{delay:span}}"
+        )
+
 
 class LoseRequest(Fault, frozen=True, kw_only=True):
     """The loss of an application's next requests that match `call`, or of its next writes."""
@@ -60,6 +74,10 @@ class LoseRequest(Fault, frozen=True, kw_only=True):
     application: str
     call: str = ""
     times: int = 1
+
+    @property
+    def text(self) -> str:
+        return "lose the request of " + _next_calls(self)
 
 
 class LoseResponse(Fault, frozen=True, kw_only=True):
@@ -69,11 +87,22 @@ class LoseResponse(Fault, frozen=True, kw_only=True):
     call: str = ""
     times: int = 1
 
+    @property
+    def text(self) -> str:
+        return "lose the response of " + _next_calls(self)
+
+
+def _next_calls(fault: LoseRequest | LoseResponse) -> str:
+    times = ", {times} times" if fault.times > 1 else ""
+    return "{application}'s next " + ("{call}" if fault.call else "write") + times
+
 
 class ResetConnections(Fault, frozen=True, kw_only=True):
     """A reset of all connections of an application."""
 
     application: str
+
+    text = "reset the connections of {application}"
 
 
 class ExpireSessions(Fault, frozen=True, kw_only=True):
@@ -84,6 +113,10 @@ class ExpireSessions(Fault, frozen=True, kw_only=True):
 
     application: str
     during: str = ""
+
+    @property
+    def text(self) -> str:
+        return "expire the sessions of {application}" + (self.during and " during {during}")
 
 
 ApplicationFault: TypeAlias = CutOff | Delay | LoseRequest | LoseResponse | ResetConnections | ExpireSessions

@@ -2,7 +2,7 @@
 
 from typing import TypeAlias
 
-from jepsen_like.faults.base import Fault
+from jepsen_like.faults.base import ALL_TIERS, Fault
 from raftlog.core.ids import Micros
 from raftlog.testing.network import NetworkConditions
 
@@ -21,12 +21,18 @@ class Crash(Fault, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     down: Micros
 
+    tiers = ALL_TIERS
+    text = "power loss: {nodes}"
+
 
 class Kill(Fault, frozen=True, kw_only=True):
     """A SIGKILL of `nodes`, which restart after `down`. All their writes survive, synced or not."""
 
     nodes: tuple[str, ...]
     down: Micros
+
+    tiers = ALL_TIERS
+    text = "kill {nodes}"
 
 
 class Stop(Fault, frozen=True, kw_only=True):
@@ -35,6 +41,9 @@ class Stop(Fault, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     down: Micros
 
+    tiers = ("node", "real")
+    text = "stop {nodes}"
+
 
 class Pause(Fault, frozen=True, kw_only=True):
     """A freeze of `nodes`, as after SIGSTOP or on a swapping host. Their clocks keep running."""
@@ -42,12 +51,19 @@ class Pause(Fault, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     span: Micros
 
+    tiers = ALL_TIERS
+    text = "pause {nodes}"
+
 
 class Wipe(Fault, frozen=True, kw_only=True):
     """The permanent loss of a node's disk. After `down`, the node starts empty, as a non-member at the old address."""
 
     node: str
     down: Micros
+
+    tiers = ALL_TIERS
+    layer = "disk"
+    text = "wipe {node}"
 
 
 # -- the network
@@ -63,6 +79,10 @@ class Partition(Fault, frozen=True, kw_only=True):
     sides: tuple[tuple[str, ...], ...]
     span: Micros
 
+    tiers = ALL_TIERS
+    layer = "network"
+    text = "partition {sides:sides}"
+
 
 class OneWay(Fault, frozen=True, kw_only=True):
     """An asymmetric partition that blocks messages from `origins` to `targets`, but not the other way."""
@@ -70,6 +90,10 @@ class OneWay(Fault, frozen=True, kw_only=True):
     origins: tuple[str, ...]
     targets: tuple[str, ...]
     span: Micros
+
+    tiers = ALL_TIERS
+    layer = "network"
+    text = "one way: nothing from {origins} to {targets}"
 
 
 class Ring(Fault, frozen=True, kw_only=True):
@@ -80,6 +104,10 @@ class Ring(Fault, frozen=True, kw_only=True):
 
     nodes: tuple[str, ...]
     span: Micros
+
+    tiers = ALL_TIERS
+    layer = "network"
+    text = "ring {nodes}"
 
 
 class IsolatedLeader(Fault, frozen=True, kw_only=True, tag="Maroon"):
@@ -94,6 +122,13 @@ class IsolatedLeader(Fault, frozen=True, kw_only=True, tag="Maroon"):
     stalls: bool
     span: Micros
 
+    tiers = ("core",)
+    layer = "network"
+
+    @property
+    def text(self) -> str:
+        return "isolate leaders with {node}" + ", whose disk stalls" * self.stalls
+
 
 class Squall(Fault, frozen=True, kw_only=True):
     """A period of unreliable networking on all links.
@@ -104,6 +139,10 @@ class Squall(Fault, frozen=True, kw_only=True):
     weather: NetworkConditions
     span: Micros
 
+    tiers = ALL_TIERS
+    layer = "network"
+    text = "squall: {weather}"
+
 
 class SlowLink(Fault, frozen=True, kw_only=True):
     """An extra `delay` for all messages from `origin` to `target`."""
@@ -112,6 +151,10 @@ class SlowLink(Fault, frozen=True, kw_only=True):
     target: str
     delay: Micros
     span: Micros
+
+    tiers = ALL_TIERS
+    layer = "network"
+    text = "slow link {origin} -> {target}: {delay:span} longer"
 
 
 class Hang(Fault, frozen=True, kw_only=True):
@@ -122,6 +165,9 @@ class Hang(Fault, frozen=True, kw_only=True):
 
     nodes: tuple[str, ...]
     span: Micros
+
+    tiers = ("core", "node")
+    text = "hang {nodes}"
 
 
 NetworkFault: TypeAlias = Partition | OneWay | Ring | IsolatedLeader | Squall | SlowLink
@@ -137,6 +183,13 @@ class Drift(Fault, frozen=True, kw_only=True):
     ppm: int
     span: Micros
 
+    tiers = ALL_TIERS
+    layer = "clock"
+
+    @property
+    def text(self) -> str:
+        return f"clock of {{node}} runs {self.ppm / 10_000:+g}%"
+
 
 class WallJump(Fault, frozen=True, kw_only=True):
     """A node's wall clock is set forward or back by `by`, and not corrected."""
@@ -144,9 +197,18 @@ class WallJump(Fault, frozen=True, kw_only=True):
     node: str
     by: Micros
 
+    tiers = ALL_TIERS
+    layer = "clock"
+
+    @property
+    def text(self) -> str:
+        return f"wall clock of {{node}} {self.by / 1_000_000:+g} s"
+
 
 class CorrectClocks(Fault, frozen=True, kw_only=True):
     """An operator sets the wall clocks of all nodes to the true time (node tier)."""
+
+    text = "all wall clocks are corrected"
 
 
 # -- disks
@@ -158,6 +220,10 @@ class DiskStall(Fault, frozen=True, kw_only=True):
     node: str
     span: Micros
 
+    tiers = ALL_TIERS
+    layer = "disk"
+    text = "disk of {node} stalls"
+
 
 class DiskSlow(Fault, frozen=True, kw_only=True):
     """A slow disk, on which every sync takes `latency`."""
@@ -165,6 +231,10 @@ class DiskSlow(Fault, frozen=True, kw_only=True):
     node: str
     latency: Micros
     span: Micros
+
+    tiers = ALL_TIERS
+    layer = "disk"
+    text = "disk of {node}: {latency:span} a sync"
 
 
 class DiskFails(Fault, frozen=True, kw_only=True):
@@ -177,12 +247,20 @@ class DiskFails(Fault, frozen=True, kw_only=True):
     operation: str
     down: Micros
 
+    tiers = ("node", "real")
+    layer = "disk"
+    text = "disk of {node} fails the next {operation}"
+
 
 class DiskFull(Fault, frozen=True, kw_only=True):
     """A period in which a node's disk has no space for new files."""
 
     node: str
     span: Micros
+
+    tiers = ALL_TIERS
+    layer = "disk"
+    text = "disk of {node} is full"
 
 
 class Damage(Fault, frozen=True, kw_only=True):
@@ -198,6 +276,10 @@ class Damage(Fault, frozen=True, kw_only=True):
     place: float
     down: Micros
 
+    tiers = ALL_TIERS
+    layer = "disk"
+    text = "damage {node}: {how} at {place:.0%} of the file"
+
 
 class DamageSnapshot(Fault, frozen=True, kw_only=True):
     """A power failure that also corrupts or deletes one of the node's snapshot files.
@@ -211,6 +293,9 @@ class DamageSnapshot(Fault, frozen=True, kw_only=True):
     place: float
     down: Micros
 
+    layer = "disk"
+    text = "damage a snapshot of {node}: {how}"
+
 
 class Failpoint(Fault, frozen=True, kw_only=True):
     """A failpoint armed on a node, in the notation of `raftlog.util.failpoints`. A resulting crash lasts for `down`."""
@@ -218,3 +303,6 @@ class Failpoint(Fault, frozen=True, kw_only=True):
     node: str
     arm: str
     down: Micros
+
+    tiers = ("node", "real")
+    text = "failpoint {arm} on {node}"

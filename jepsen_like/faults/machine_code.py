@@ -17,6 +17,8 @@ class ChangeClass(Fault, frozen=True, kw_only=True):
     down: Micros
     to: int
 
+    text = "{node} runs class {to} of the machine"
+
 
 class FailAlone(Fault, frozen=True, kw_only=True):
     """A failure on a single node of the next command that uses local resources.
@@ -27,6 +29,8 @@ class FailAlone(Fault, frozen=True, kw_only=True):
 
     node: str
     how: Literal["file", "memory"]
+
+    text = "a command fails on {node} alone: {how}"
 
 
 class DamageTables(Fault, frozen=True, kw_only=True):
@@ -39,6 +43,8 @@ class DamageTables(Fault, frozen=True, kw_only=True):
     how: Literal["flip", "lose"]
     span: Micros
 
+    text = "the tables of {node} are damaged: {how}"
+
 
 class SlowCommands(Fault, frozen=True, kw_only=True):
     """A period in which each batch of commands takes `latency` to apply on one node."""
@@ -47,6 +53,10 @@ class SlowCommands(Fault, frozen=True, kw_only=True):
     latency: Micros
     span: Micros
 
+    text = "commands of {node} take {latency:span}"
+
 
 class Poison(Fault, frozen=True, kw_only=True):
     """A client sends a command that no node can apply. An operator then skips it (`raftlog skip`)."""
+
+    text = "a command that no node can apply"

@@ -2,7 +2,7 @@
 
 from typing import Literal, TypeAlias
 
-from jepsen_like.faults.base import Fault
+from jepsen_like.faults.base import ALL_TIERS, LEADER, Fault
 from raftlog.core.ids import Micros
 from raftlog.core.versions import LEVEL, Versions
 
@@ -13,6 +13,9 @@ class Campaign(Fault, frozen=True, kw_only=True):
     """A forced election: the node campaigns as if its election timeout had passed."""
 
     node: str
+
+    tiers = ("core", "node")
+    text = "campaign {node}"
 
 
 How: TypeAlias = Literal[
@@ -41,11 +44,23 @@ class MemberChange(Fault, frozen=True, kw_only=True):
     """Whether to bypass the leader's safety checks. A change that could never commit is still skipped."""
     blind: bool = False
 
+    tiers = ALL_TIERS
+
+    @property
+    def text(self) -> str:
+        return "membership: {how} {nodes}" + ", forced" * self.force + ", blind" * self.blind
+
 
 class Transfer(Fault, frozen=True, kw_only=True):
     """A request to transfer leadership to `node`. If `node` is `leader`, the leader chooses the target."""
 
     node: str
+
+    tiers = ALL_TIERS
+
+    @property
+    def text(self) -> str:
+        return "transfer leadership" if self.node == LEADER else "transfer leadership to {node}"
 
 
 class Upgrade(Fault, frozen=True, kw_only=True):
@@ -53,6 +68,9 @@ class Upgrade(Fault, frozen=True, kw_only=True):
 
     node: str
     down: Micros
+
+    tiers = ("core", "node")
+    text = "upgrade {node}"
 
 
 class Readdress(Fault, frozen=True, kw_only=True):
@@ -62,6 +80,8 @@ class Readdress(Fault, frozen=True, kw_only=True):
     """
 
     down: Micros
+
+    text = "all nodes get other addresses"
 
 
 LAST_RELEASE_LEVEL = 7
@@ -82,6 +102,8 @@ class NewCluster(Fault, frozen=True, kw_only=True):
 
     source: Literal["backup", "survivor"]
 
+    text = "a new cluster is made from a {source}"
+
 
 # -- further groups
 
@@ -99,11 +121,19 @@ class AddGroup(Fault, frozen=True, kw_only=True):
     shards: int = 0
     """The number of shards of a placed key-value store, or 0 for a single group."""
 
+    @property
+    def text(self) -> str:
+        shards = ", {shards} shards" if self.shards else ""
+        replicas = ", {replicas} replicas" if self.replicas else ""
+        return "add the group {name}: {machine}" + shards + replicas
+
 
 class RemoveGroup(Fault, frozen=True, kw_only=True):
     """An operator removes a Raft group while clients use it, and retries until the group is gone."""
 
     name: str
+
+    text = "remove the group {name}"
 
 
 # -- placement
@@ -115,11 +145,15 @@ class Drain(Fault, frozen=True, kw_only=True):
     node: str
     span: Micros
 
+    text = "drain {node}"
+
 
 class PauseMoves(Fault, frozen=True, kw_only=True):
     """An operator pauses placement, and resumes it after `span`."""
 
     span: Micros
+
+    text = "pause placement"
 
 
 class SteerMoves(Fault, frozen=True, kw_only=True):
@@ -128,12 +162,16 @@ class SteerMoves(Fault, frozen=True, kw_only=True):
     span: Micros
     moves_per_minute: int = 0
 
+    text = "move replicas by hand, and cancel moves"
+
 
 class SetReplicas(Fault, frozen=True, kw_only=True):
     """An operator changes the number of replicas of a state machine, which places it if it was on all nodes."""
 
     name: str
     replicas: int
+
+    text = "give {name} {replicas} replicas"
 
 
 ScenarioName: TypeAlias = Literal[
@@ -154,6 +192,8 @@ class MoveScenario(Fault, frozen=True, kw_only=True):
     how: ScenarioName
     span: Micros
 
+    text = "scenario {how}"
+
 
 MaintenanceName: TypeAlias = Literal["may-stop", "readiness", "two-wiped", "duplicate-name"]
 
@@ -167,6 +207,8 @@ class Maintenance(Fault, frozen=True, kw_only=True):
     how: MaintenanceName
     span: Micros
 
+    text = "maintenance: {how}"
+
 
 # -- splits
 
@@ -177,6 +219,8 @@ class SplitMachine(Fault, frozen=True, kw_only=True):
     shards: int
     keep_parents: Micros = 0
     """How long the parents stay afterwards, or 0 for the default, which outlasts the run."""
+
+    text = "split the journals into {shards} shards"
 
 
 SplitStep: TypeAlias = Literal["begun", "attempt", "sealed", "built", "started", "elected", "finished"]
@@ -215,6 +259,8 @@ class AtSplitStep(Fault, frozen=True, kw_only=True):
     victims: SplitVictims = "leader"
     span: Micros = 0
 
+    text = "at the split's step {step} #{occurrence}: {how} ({victims})"
+
 
 # -- spread topics
 
@@ -224,6 +270,8 @@ class SpreadTopics(Fault, frozen=True, kw_only=True):
 
     name: str
     shards: int
+
+    text = "spread {name} over {shards} record groups"
 
 
 SpreadStep: TypeAlias = Literal[
@@ -252,3 +300,5 @@ class AtSpreadStep(Fault, frozen=True, kw_only=True):
     how: SpreadTrouble
     victims: SpreadVictims = "caller"
     span: Micros = 0
+
+    text = "at the topics' step {step}: {how} ({victims})"

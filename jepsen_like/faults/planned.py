@@ -4,103 +4,58 @@ from typing import TypeAlias
 
 import msgspec
 
-from jepsen_like.faults.archives_and_links import ArchiveFault, ChangeTable
+from jepsen_like.faults import archives_and_links, infrastructure, machine_code, operations
 from jepsen_like.faults.base import LEADER
-from jepsen_like.faults.infrastructure import (
-    CorrectClocks,
-    Crash,
-    Damage,
-    DamageSnapshot,
-    DiskFails,
-    DiskFull,
-    DiskSlow,
-    DiskStall,
-    Drift,
-    Failpoint,
-    Hang,
-    IsolatedLeader,
-    Kill,
-    OneWay,
-    Partition,
-    Pause,
-    Ring,
-    SlowLink,
-    Squall,
-    Stop,
-    WallJump,
-    Wipe,
-)
-from jepsen_like.faults.machine_code import ChangeClass, DamageTables, FailAlone, Poison, SlowCommands
-from jepsen_like.faults.operations import (
-    AddGroup,
-    AtSplitStep,
-    AtSpreadStep,
-    Campaign,
-    Drain,
-    Maintenance,
-    MemberChange,
-    MoveScenario,
-    NewCluster,
-    PauseMoves,
-    Readdress,
-    RemoveGroup,
-    SetReplicas,
-    SplitMachine,
-    SpreadTopics,
-    SteerMoves,
-    Transfer,
-    Upgrade,
-)
 from raftlog.core.ids import Micros
 
 AnyFault: TypeAlias = (
-    Crash
-    | Kill
-    | Stop
-    | Pause
-    | Wipe
-    | Partition
-    | OneWay
-    | Ring
-    | IsolatedLeader
-    | Squall
-    | SlowLink
-    | Hang
-    | Drift
-    | WallJump
-    | DiskStall
-    | DiskSlow
-    | DiskFails
-    | DiskFull
-    | Damage
-    | DamageSnapshot
-    | Failpoint
-    | Campaign
-    | MemberChange
-    | Transfer
-    | Upgrade
-    | Readdress
-    | NewCluster
-    | AddGroup
-    | RemoveGroup
-    | ChangeClass
-    | FailAlone
-    | DamageTables
-    | SlowCommands
-    | Poison
-    | CorrectClocks
-    | ArchiveFault
-    | ChangeTable
-    | Drain
-    | PauseMoves
-    | SteerMoves
-    | SetReplicas
-    | MoveScenario
-    | Maintenance
-    | SplitMachine
-    | AtSplitStep
-    | SpreadTopics
-    | AtSpreadStep
+    infrastructure.Crash
+    | infrastructure.Kill
+    | infrastructure.Stop
+    | infrastructure.Pause
+    | infrastructure.Wipe
+    | infrastructure.Partition
+    | infrastructure.OneWay
+    | infrastructure.Ring
+    | infrastructure.IsolatedLeader
+    | infrastructure.Squall
+    | infrastructure.SlowLink
+    | infrastructure.Hang
+    | infrastructure.Drift
+    | infrastructure.WallJump
+    | infrastructure.DiskStall
+    | infrastructure.DiskSlow
+    | infrastructure.DiskFails
+    | infrastructure.DiskFull
+    | infrastructure.Damage
+    | infrastructure.DamageSnapshot
+    | infrastructure.Failpoint
+    | operations.Campaign
+    | operations.MemberChange
+    | operations.Transfer
+    | operations.Upgrade
+    | operations.Readdress
+    | operations.NewCluster
+    | operations.AddGroup
+    | operations.RemoveGroup
+    | machine_code.ChangeClass
+    | machine_code.FailAlone
+    | machine_code.DamageTables
+    | machine_code.SlowCommands
+    | machine_code.Poison
+    | infrastructure.CorrectClocks
+    | archives_and_links.ArchiveFault
+    | archives_and_links.ChangeTable
+    | operations.Drain
+    | operations.PauseMoves
+    | operations.SteerMoves
+    | operations.SetReplicas
+    | operations.MoveScenario
+    | operations.Maintenance
+    | operations.SplitMachine
+    | operations.AtSplitStep
+    | operations.SpreadTopics
+    | operations.AtSpreadStep
 )
 
 
@@ -111,9 +66,9 @@ def ends(fault: AnyFault) -> Micros:
 
 def with_leader_named(fault: AnyFault, leader: str) -> AnyFault:
     """Return the fault with the placeholder `leader` replaced by the name of the actual leader."""
-    if not leader or isinstance(fault, Transfer):
+    if not leader or isinstance(fault, operations.Transfer):
         return fault
-    if isinstance(fault, Partition) and any(LEADER in side for side in fault.sides):
+    if isinstance(fault, infrastructure.Partition) and any(LEADER in side for side in fault.sides):
         # The leader may also be listed by name on another side. Keep only the placeholder.
         sides = tuple(tuple(node for node in side if node != leader) for side in fault.sides)
         fault = msgspec.structs.replace(fault, sides=sides)

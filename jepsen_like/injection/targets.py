@@ -1,20 +1,18 @@
 """Resolves the nodes that a test's faults name, such as `leader`, once for all faults that begin together."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from jepsen_like.faults import FixtureFault, OneWay, Partition, SlowLink
+from jepsen_like.faults.base import NODE_FIELDS
 from jepsen_like.faults.links import one_way
-
-_FIELDS = ("node", "nodes", "sides", "origin", "origins", "target", "targets")
 
 
 def named_nodes(*faults: FixtureFault) -> tuple[str, ...]:
     """Return the distinct names of nodes in the faults, in order."""
-    values = tuple(getattr(fault, field, ()) for fault in faults for field in _FIELDS)
-    return tuple(dict.fromkeys(_flattened(values)))
+    return tuple(dict.fromkeys(name for fault in faults for name in fault.named_nodes()))
 
 
 def may_cut_off(faults: Sequence[FixtureFault], node: str) -> bool:
@@ -32,7 +30,9 @@ def resolved(
     """
     found: list[FixtureFault] = []
     for fault in faults:
-        fields = {field: _renamed(getattr(fault, field), names) for field in _FIELDS if hasattr(fault, field)}
+        fields = {
+            field: _renamed(getattr(fault, field), names) for field in NODE_FIELDS if hasattr(fault, field)
+        }
         match fault := replace(fault, **fields):
             case Partition(sides=[side]):
                 found.append(replace(fault, sides=(side, tuple(node for node in nodes if node not in side))))
@@ -59,16 +59,6 @@ def check_sides(partition: Partition) -> None:
             f"a partition needs a node on each of two sides, such as ['n1'] and ['n2', 'n3'], "
             f"not {list(partition.sides)}"
         )
-
-
-def _flattened(value: object) -> Iterator[str]:
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, tuple):
-        for item in value:
-            yield from _flattened(item)
-    else:
-        raise TypeError(f"{value!r} is not the name of a node, such as 'n1' or 'leader'")
 
 
 def _renamed(value: Any, names: Mapping[str, str]) -> Any:

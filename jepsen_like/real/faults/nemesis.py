@@ -20,36 +20,6 @@ from jepsen_like.real.system import Changeable, HostFailed, Nodes, NodeUnderTest
 from raftlog.core.ids import Micros
 from raftlog.storage.disk import SECTOR
 
-SimulatedOnly: TypeAlias = (
-    faults.Campaign
-    | faults.Hang
-    | faults.IsolatedLeader
-    | faults.DamageSnapshot
-    | faults.Upgrade
-    | faults.Readdress
-    | faults.NewCluster
-    | faults.AddGroup
-    | faults.RemoveGroup
-    | faults.ChangeClass
-    | faults.FailAlone
-    | faults.DamageTables
-    | faults.SlowCommands
-    | faults.Poison
-    | faults.CorrectClocks
-    | faults.ArchiveFault
-    | faults.ChangeTable
-    | faults.Drain
-    | faults.PauseMoves
-    | faults.SteerMoves
-    | faults.SetReplicas
-    | faults.MoveScenario
-    | faults.SplitMachine
-    | faults.AtSplitStep
-    | faults.SpreadTopics
-    | faults.AtSpreadStep
-    | faults.Maintenance
-)
-"""The faults that only the simulator can inject, because they need access to a node's memory."""
 DESTRUCTIVE = (faults.Damage, faults.Wipe)
 """The faults that destroy acknowledged data. Two such faults at once could destroy the last copy of an entry."""
 _USUAL_START_SECONDS = 3.0
@@ -91,7 +61,7 @@ class Nemesis:
 
     def __init__(self, cluster: Nodes, schedule: Sequence[AnyFault], observer: Observer) -> None:
         for fault in schedule:
-            if isinstance(fault, SimulatedOnly):
+            if "real" not in fault.tiers:
                 raise UnsupportedFault(f"{name(fault)} can be done in simulations only")
             if isinstance(fault, faults.MemberChange) and not isinstance(cluster, Changeable):
                 raise UnsupportedFault("this system under test does not support membership changes")
@@ -192,7 +162,6 @@ class Nemesis:
 
     async def _perform(self, fault: AnyFault, targets: Sequence[str], on_effect: Callable[[], None]) -> None:
         """Inject a fault, wait for its duration, and undo it. Call `on_effect` once the fault is in effect."""
-        assert not isinstance(fault, SimulatedOnly), f"__init__ should have rejected {name(fault)}"
         hosts = [self._cluster.hosts[node] for node in dict.fromkeys(targets)]
         match fault:
             case faults.Wipe():
@@ -219,6 +188,7 @@ class Nemesis:
                 await self._cluster.hand_over(None if fault.node == LEADER else fault.node)
                 on_effect()
             case _:
+                assert isinstance(fault, OutsideFault), f"{name(fault)} needs a case here"
                 undo = await begin_fault(self._cluster, fault)
                 if not isinstance(fault, faults.SlowLink | faults.Damage):
                     on_effect()
@@ -291,52 +261,7 @@ def _targets(fault: AnyFault, leader: str, nodes: Sequence[str]) -> Sequence[str
 
     Return None if the fault targets the leader and there is no leader.
     """
-    named: tuple[str, ...]
-    match fault:
-        case (
-            faults.Crash()
-            | faults.Kill()
-            | faults.Stop()
-            | faults.Pause()
-            | faults.Ring()
-            | faults.Hang()
-            | faults.MemberChange()
-        ):
-            named = fault.nodes
-        case faults.Partition():
-            named = tuple(node for side in fault.sides for node in side)
-        case faults.OneWay():
-            named = fault.origins + fault.targets
-        case faults.SlowLink():
-            named = (fault.origin, fault.target)
-        case (
-            faults.Squall()
-            | faults.Poison()
-            | faults.Readdress()
-            | faults.NewCluster()
-            | faults.AddGroup()
-            | faults.RemoveGroup()
-            | faults.CorrectClocks()
-            | faults.StoreTrouble()
-            | faults.LoseArchive()
-            | faults.RestartArchiver()
-            | faults.ArchiveOnce()
-            | faults.CloneCluster()
-            | faults.ChangeTable()
-            | faults.Drain()
-            | faults.PauseMoves()
-            | faults.SteerMoves()
-            | faults.SetReplicas()
-            | faults.MoveScenario()
-            | faults.SplitMachine()
-            | faults.AtSplitStep()
-            | faults.SpreadTopics()
-            | faults.AtSpreadStep()
-            | faults.Maintenance()
-        ):
-            named = tuple(nodes)
-        case _:
-            named = (fault.node,)
+    named = tuple(nodes) if isinstance(fault, faults.Squall) else fault.named_nodes()
     if LEADER not in named:
         return named
     return [leader if node == LEADER else node for node in named] if leader else None

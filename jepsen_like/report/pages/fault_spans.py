@@ -5,7 +5,7 @@ from collections.abc import Sequence
 import msgspec
 
 from jepsen_like import faults
-from jepsen_like.faults import AnyFault, with_leader_named
+from jepsen_like.faults import with_leader_named
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.real.trial import InjectedFault
 
@@ -25,7 +25,7 @@ class FaultSpan(msgspec.Struct, frozen=True):
 def fault_spans(injected: Sequence[InjectedFault]) -> list[FaultSpan]:
     """Return a span for each fault that was not skipped, sorted by start time."""
     spans = [
-        FaultSpan(injected_text(record), affected_layer(record.fault), record.began, record.ended)
+        FaultSpan(injected_text(record), record.fault.layer, record.began, record.ended)
         for record in injected
         if record.ended is not None
     ]
@@ -35,71 +35,6 @@ def fault_spans(injected: Sequence[InjectedFault]) -> list[FaultSpan]:
 def injected_text(injected: InjectedFault) -> str:
     """Describe an injected fault, with the leader replaced by its node name: `kill n2`."""
     return short_fault_text(with_leader_named(injected.fault, injected.leader))
-
-
-def affected_layer(fault: AnyFault) -> str:
-    """Return the part of the cluster that a fault affects: `process`, `network`, `clock` or `disk`."""
-    match fault:
-        case (
-            faults.Crash()
-            | faults.Kill()
-            | faults.Stop()
-            | faults.Pause()
-            | faults.Hang()
-            | faults.Failpoint()
-            | faults.Campaign()
-            | faults.MemberChange()
-            | faults.Transfer()
-            | faults.Upgrade()
-            | faults.Readdress()
-            | faults.NewCluster()
-            | faults.AddGroup()
-            | faults.RemoveGroup()
-            | faults.ChangeClass()
-            | faults.FailAlone()
-            | faults.DamageTables()
-            | faults.SlowCommands()
-            | faults.Poison()
-            | faults.CorrectClocks()
-            | faults.StoreTrouble()
-            | faults.LoseArchive()
-            | faults.RestartArchiver()
-            | faults.ArchiveOnce()
-            | faults.CloneCluster()
-            | faults.ChangeTable()
-            | faults.Drain()
-            | faults.PauseMoves()
-            | faults.SteerMoves()
-            | faults.SetReplicas()
-            | faults.MoveScenario()
-            | faults.SplitMachine()
-            | faults.AtSplitStep()
-            | faults.SpreadTopics()
-            | faults.AtSpreadStep()
-            | faults.Maintenance()
-        ):
-            return "process"
-        case (
-            faults.Partition()
-            | faults.OneWay()
-            | faults.Ring()
-            | faults.IsolatedLeader()
-            | faults.Squall()
-            | faults.SlowLink()
-        ):
-            return "network"
-        case faults.Drift() | faults.WallJump():
-            return "clock"
-        case (
-            faults.DiskStall()
-            | faults.DiskSlow()
-            | faults.DiskFails()
-            | faults.DiskFull()
-            | faults.Damage()
-            | faults.DamageSnapshot()
-            | faults.Wipe()
-        ):
-            return "disk"
 
 
 def clock_offsets(injected: Sequence[InjectedFault], end: float) -> dict[str, list[tuple[float, float]]]:

@@ -9,7 +9,7 @@ from jepsen_like.check.history import EventType
 from jepsen_like.real.trial import Report, Wait
 from jepsen_like.report.pages import descriptions, series
 from jepsen_like.report.pages import plot as scale
-from jepsen_like.report.pages.fault_spans import affected_layer, clock_offsets, fault_spans, injected_text
+from jepsen_like.report.pages.fault_spans import clock_offsets, fault_spans, injected_text
 from jepsen_like.report.pages.page import chip, figures, legend, link, page, problem_list, section, table
 from jepsen_like.report.pages.plot import Plot, duration, duration_or_dash
 from jepsen_like.report.pages.series import Call
@@ -96,7 +96,7 @@ def _faults(report: Report) -> str:
         (
             f"{record.began:.1f}",
             f"{record.ended:.1f}",
-            '<span class="{0}" style="color: var(--c)">{0}</span>'.format(affected_layer(record.fault)),
+            f'<span class="{record.fault.layer}" style="color: var(--c)">{record.fault.layer}</span>',
             escape(injected_text(record)),
             escape(record.leader) or "-",
             _wait(record.after),

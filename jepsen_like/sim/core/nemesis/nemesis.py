@@ -67,6 +67,8 @@ class Nemesis:
         Raises:
             Skipped: the fault cannot be injected now, or needs the node tier.
         """
+        if "core" not in fault.tiers:
+            raise Skipped("it needs whole nodes: run it on the node tier")
         names = self._targets.names
         match fault:
             case faults.Crash() | faults.Kill():
@@ -110,39 +112,8 @@ class Nemesis:
                 return self._operator.change(fault)
             case faults.Transfer(node=node):
                 return self._operator.transfer(node)
-            case (
-                faults.DamageSnapshot()
-                | faults.Stop()
-                | faults.DiskFails()
-                | faults.Failpoint()
-                | faults.Readdress()
-                | faults.NewCluster()
-                | faults.AddGroup()
-                | faults.RemoveGroup()
-                | faults.ChangeClass()
-                | faults.FailAlone()
-                | faults.DamageTables()
-                | faults.SlowCommands()
-                | faults.Poison()
-                | faults.CorrectClocks()
-                | faults.StoreTrouble()
-                | faults.LoseArchive()
-                | faults.RestartArchiver()
-                | faults.ArchiveOnce()
-                | faults.CloneCluster()
-                | faults.ChangeTable()
-                | faults.Drain()
-                | faults.PauseMoves()
-                | faults.SteerMoves()
-                | faults.SetReplicas()
-                | faults.MoveScenario()
-                | faults.SplitMachine()
-                | faults.AtSplitStep()
-                | faults.SpreadTopics()
-                | faults.AtSpreadStep()
-                | faults.Maintenance()
-            ):
-                raise Skipped("it needs whole nodes: run it on the node tier")
+            case _:
+                raise AssertionError(f"{name(fault)} declares the core tier, but has no case here")
 
 
 class LinkFaults:

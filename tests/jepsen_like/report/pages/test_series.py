@@ -6,7 +6,7 @@ from jepsen_like.check.history import EventType
 from jepsen_like.faults import Drift, Kill, OneWay, Partition, WallJump
 from jepsen_like.real.trial import InjectedFault
 from jepsen_like.report.pages import series
-from jepsen_like.report.pages.fault_spans import affected_layer, clock_offsets, fault_spans
+from jepsen_like.report.pages.fault_spans import clock_offsets, fault_spans
 from jepsen_like.report.pages.plot import duration, duration_scale, linear_scale, signed_scale
 from tests.jepsen_like.report import sample_run
 
@@ -60,7 +60,7 @@ def test_fault_spans_name_their_nodes_and_omit_skipped_faults() -> None:
         "partition n2 | n1, n3",
         "one way: nothing from n2 to n1, n3",
     ]
-    assert affected_layer(sides) == "network"
+    assert sides.layer == "network"
 
 
 def test_clock_lines_show_jumps_drift_and_restarts() -> None:
