@@ -127,7 +127,7 @@ async def _reach_time(node: Node, replica: Replica, target: Micros | None) -> Gr
 
     async def still_leads_when(is_ready: Callable[[], bool]) -> bool:
         while replica.raft.role is leader:
-            if not replica.apply_queue.running and replica.apply_queue.can_serve and is_ready():
+            if not replica.apply_queue.running and replica.state.may.inspect and is_ready():
                 return applier.seal is None
             await asyncio.sleep(_POLL_SECONDS)
         return False

@@ -293,10 +293,10 @@ def _states(world: "World", group: GroupId) -> dict[str, tuple[int, StateMachine
 def _state_of(host: "Host", group: GroupId) -> tuple[int, StateMachine] | None:
     if host.node is None or group not in host.node._replicas:
         return None
-    apply_queue = host.node._replicas[group].apply_queue
-    machine = apply_queue.applier.machine
+    state = host.node.replica(group).state
+    machine = state.applier.machine
     assert isinstance(machine, MonitoredMachine), f"{host.name} runs {machine}"
-    return (apply_queue.applier.applied.index, machine.inner) if apply_queue.can_serve else None
+    return (state.applier.applied.index, machine.inner) if state.may.inspect else None
 
 
 def violation_from(error: BaseException, client: str, check_name: str) -> Violation:

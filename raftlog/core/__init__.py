@@ -1,6 +1,7 @@
 """The Raft algorithm as a pure function of its inputs: no I/O, clock, threads, await or logging.
 
 **The contract.** A driver passes messages, proposals, reads, completed writes and the time to `Raft` (`raft.py`).
+Its other demands, such as holding the log during a deployment, are one more input (`constraints.py`).
 It then performs the resulting `Ready` (`ready.py`): messages to send, entries to write, entries to apply, reads to
 answer.
 

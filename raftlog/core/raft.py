@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
+import msgspec
+
 from raftlog.core.digests import Origin, StateDigest
 from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, RequestId, Term
@@ -367,6 +369,25 @@ class Raft:
         """Report that the snapshot of `Ready.fetch` could not be fetched. The leader will offer a snapshot again."""
         self._advance_clock(now)
         self.state.fetching = None
+
+    def constrain(self, **changes: object) -> None:
+        """Set the named fields of the core's `Constraints`, which take effect from the next input on."""
+        self.state.constraints = msgspec.structs.replace(self.state.constraints, **changes)
+
+    def request_snapshot(self, index: Index, *, at_once: bool = False) -> None:
+        """Have the state replaced by a snapshot of the leader's that includes `index`, although the log is intact."""
+        state, fence = self.state, self.state.fence
+        # The driver has yet to see a snapshot that has just arrived, and must not get a second copy.
+        if self.leads or state.outbox.install is not None:
+            return
+        if at_once or fence.min_snapshot_index != index:
+            fence.ask_at = min(fence.ask_at, state.now)
+        fence.min_snapshot_index, fence.restored_at = index, min(fence.restored_at, index - 1)
+
+    def cancel_snapshot_request(self) -> None:
+        """Ask for no snapshot any more, unless the state is wrong or lost."""
+        if not (fence := self.state.fence).wants_state:
+            fence.min_snapshot_index, fence.outdated = 0, False
 
     def state_lost(self, reason: str, now: Micros) -> None:
         """Report that the state machine cannot be rebuilt from the local disk, so the leader must supply a snapshot.

@@ -41,8 +41,8 @@ class Codes(Protocol):
     hosts_differ: bool
     """Whether the operator has said that this node's constants are meant to differ from those of other hosts."""
 
-    def code_of(self, make: Callable[[], StateMachine]) -> Code:
-        """Return the identity of a class that the node runs."""
+    def code_of(self, make: Callable[[], StateMachine]) -> Code | None:
+        """Return the identity of a class that the node runs; None if the class may run the entries of any code."""
         ...
 
     def is_accepted(self, code: Code) -> bool:
@@ -64,6 +64,30 @@ class Codes(Protocol):
     def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
         """Store the attributes from before a switch that drops some, and return where. Blocks, and raises OSError."""
         ...
+
+
+class NoCodes:
+    """The `Codes` of a `Node` that was given none. The node names no code, and so never stands by."""
+
+    hosts_differ = False
+
+    def code_of(self, make: Callable[[], StateMachine]) -> None:
+        return None
+
+    def is_accepted(self, code: Code) -> bool:
+        return False
+
+    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
+        return True
+
+    async def open(self, setup: Setup) -> Helper:
+        raise OldCodeUnusable("this node keeps no sources")
+
+    async def on_in_force(self, group: GroupId) -> None:
+        """Do nothing: no sources are stored."""
+
+    def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
+        raise OSError("this node has no place for dropped attributes")
 
 
 class LocalHelper:

@@ -48,8 +48,8 @@ class NodeContext(Protocol):
     """Returns the index after which an archive still needs a group's log, or None if no archive does."""
     surroundings: Callable[[type], Mapping[str, str]]
     """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
-    codes: Codes | None
-    """Identifies classes, and runs earlier code. If None, the node names no code, and runs all entries."""
+    codes: Codes
+    """Identifies classes, and runs earlier code."""
     explains_faults: bool
     """Whether callers get the text and the line of an undeclared exception."""
     has_access_list: bool

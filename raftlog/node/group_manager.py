@@ -615,7 +615,7 @@ async def catch_up(meta_replica: Replica) -> None:
         CallFailed: group 0 has no leader.
     """
     meta_replica.context.schedule_run()
-    refused: Result | None = await future_of_callback(partial(meta_replica.read, Level.LINEARIZABLE))
+    refused: Result | None = await future_of_callback(partial(meta_replica.reads.read, Level.LINEARIZABLE))
     if refused is not None:
         raise call_error("the list of state machines", refused)
 

@@ -27,8 +27,8 @@ from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.split_risks import keyed_attributes
 from raftlog.machine.state_machine import MACHINE, TIMERS
 from raftlog.node.conditions import Condition, Problem
-from raftlog.node.context import GroupContext
-from raftlog.node.state.apply_queue import Applied, ApplyQueue
+from raftlog.node.state.apply_queue import Applied
+from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
 
@@ -52,9 +52,10 @@ class MisplacedKeys:
     migration, and when the known misplaced keys are gone.
     """
 
-    def __init__(self, context: GroupContext, queue: ApplyQueue, on_event: OnEvent) -> None:
-        self._context = context
-        self._queue = queue
+    def __init__(self, state: ReplicaState, on_event: OnEvent) -> None:
+        self._state = state
+        self._context = context = state.context
+        self._queue = queue = state.apply_queue
         self._on_event = on_event
         listed = context.wal.listed.find(queue.applier.group)
         self._shard, self._shards = (listed.shard, listed.shards) if listed else (0, 0)
@@ -93,13 +94,13 @@ class MisplacedKeys:
 
     def scan_if_changed(self) -> None:
         """Start a background scan if the state has changed since the last scan."""
-        if not self._is_scanning and self._scanned != self._queue.applied and self._queue.can_serve:
+        if not self._is_scanning and self._scanned != self._queue.applied and self._state.may.query:
             self._is_scanning = True
             self._context.start_background(self._scan())
 
     async def _scan(self) -> None:
         queue = self._queue
-        while self._scanned != queue.applied and queue.can_serve:
+        while self._scanned != queue.applied and self._state.may.query:
             await asyncio.sleep(_SCAN_DELAY_SECONDS)
             await self._wait_until_idle()
             self._scanned, containers = queue.applied, dict(self._containers())
@@ -135,7 +136,7 @@ class MisplacedKeys:
         if (
             (stored := self._stored) is None
             or self._tables().get(name) is not rows
-            or not self._queue.can_serve
+            or not self._state.may.query
         ):
             return
         batches, changes, offload = stored.capture_keys(name), rows.changes, self._context.offload

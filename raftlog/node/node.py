@@ -1,48 +1,38 @@
 """`Node`: runs the Raft groups of one process, which share a log, a transport and a clock.
 
 The server creates one `Node`. Embedding programs and simulations do the same with other implementations of the
-ports. The class has these sections: lifecycle, client requests, operator requests, status, services for components,
-and the main loop that runs the replicas.
+ports. The class has these sections: lifecycle, operator requests, status, services for components, and the main loop
+that runs the replicas. `ClientRequests`, `NodeHealth` and `Drain` supply its other methods.
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from itertools import chain
-from operator import attrgetter, itemgetter
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Self, TypeVar, cast
+from typing import Self, TypeVar
 
 from raftlog.core.deployment import Code
-from raftlog.core.entry import Command
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.core.versions import LEVEL
-from raftlog.core.witnesses import Witnesses
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.event import BEGINNING, Position
-from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
-from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.seal import SEALED
-from raftlog.machine.sharding import why_wrong_shard
-from raftlog.machine.state_machine import GROUPS, MACHINE, StateMachine
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Watchdog
-from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult, deliver_answer
-from raftlog.node.calls.batches import Done
-from raftlog.node.calls.read_queue import ReadDone
+from raftlog.node.client_requests import ClientRequests
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
-from raftlog.node.codes import Codes
+from raftlog.node.codes import Codes, NoCodes
 from raftlog.node.conditions import impairments
 from raftlog.node.context import GroupContext, Tasks
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.disk_health import DiskMonitor
+from raftlog.node.drain import Drain
 from raftlog.node.fork import Forker
 from raftlog.node.group_manager import EndedLogs, GroupManager, Layout, LoadMachine, RemoveEnded, load_nothing
 from raftlog.node.limits import NodeLimits
@@ -50,15 +40,14 @@ from raftlog.node.log_writer import LogWriter
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.metrics import NodeCounts, NodeMeasures
+from raftlog.node.node_health import NodeHealth
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
 from raftlog.node.placement.archive_hold import ArchiveNeeds
 from raftlog.node.placement.follower import PlacementFollower
 from raftlog.node.placement.placer import Placer
-from raftlog.node.readiness import Readiness
-from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replay import SnapshotBuilder
-from raftlog.node.replica import NoSuchGroup, Replica, Replicas
+from raftlog.node.replica import Replica, Replicas
 from raftlog.node.report import NodeReport
 from raftlog.node.scheduler import Scheduler
 from raftlog.node.skipped_checks import SkippedChecks
@@ -68,19 +57,11 @@ from raftlog.node.snapshots.transfer import SnapshotSource
 from raftlog.node.splitting.driver import SplitDriver
 from raftlog.node.splitting.follower import SplitFollower
 from raftlog.node.state.apply_queue import APPLY_SLICE
+from raftlog.node.state.standing import Standing
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
 from raftlog.storage.snapshots import Manifest, SnapshotId
-from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import (
-    MISROUTED,
-    POSITION_ONLY,
-    SEALED_POSITION,
-    LeaderReport,
-    NodeFrame,
-    Routing,
-)
 from raftlog.transport.peer.bulk import Bulk, NoBulk
 from raftlog.transport.peer.codec import encode_frame, lane_of
 from raftlog.transport.peer.connection_log import OnEvent
@@ -98,16 +79,8 @@ _MAX_ROUND: Micros = 2 * APPLY_SLICE
 """How long the main loop runs replicas before it yields to the event loop."""
 _MAX_CONCURRENT_SNAPSHOTS = 2
 """More than one, because a large snapshot may take minutes and must not delay the compaction of other groups."""
-_LEADERLESS_TIMEOUTS = 10
-"""Election timeouts after startup for which a placed group without a leader keeps the node from serving."""
 FULL_RUN_HEARTBEATS = 2
 """The max heartbeat intervals between two full runs of a busy replica. A leader has one with each heartbeat."""
-
-_client_address = attrgetter("client_address")
-_NOT_FOR_CLIENTS = refusal(
-    Kind.BAD_COMMAND, "only operators can change the list of state machines: see `raftlog machine`"
-)
-_machine_number, _first = attrgetter("machine"), itemgetter(0)
 
 
 class Node:
@@ -254,7 +227,7 @@ class Node:
         archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
-        self.codes = codes
+        self.codes: Codes = codes or NoCodes()
         self.explains_faults = explains_faults and not has_access_list
         self.has_access_list = has_access_list
         self.started_at = clock.wall()
@@ -274,34 +247,25 @@ class Node:
         self._cluster_id = identity.cluster
         self._transport = transport
         self._on_event = on_event
-        self._on_health = on_health
-        self._on_ready = on_ready
         self.scheduler = Scheduler(clock.monotonic, FULL_RUN_HEARTBEATS * self.settings.heartbeat)
         self.snapshot_slots = asyncio.Semaphore(_MAX_CONCURRENT_SNAPSHOTS)
         self.any_leader_changed = asyncio.Event()
         self._retention = retention or Retention()
         self._skipped = by_group(skipped)
         self._started = False
-        self._created_at = clock.monotonic()
         self._members: object = None
         """The cluster's membership at the time when the other groups were last scheduled to follow it."""
         self._on_joined = on_joined
         self.on_group_opened: Callable[[GroupId], object] = lambda group: None
         """Called for each replica that starts after the node."""
-        self._serving = False
-        self._is_ready = False
-        self._readiness_due: Micros = 0
-        self._draining = False
         self.is_exiting = False
         """Whether the node has begun to close its log, its threads and its connections."""
-        self._idle = asyncio.Event()
-        self._caught_up: set[GroupId] | None = set()
-        """The groups that have caught up since startup; None once all have."""
         self._unchecked = set(unchecked)
         self._tasks = asyncio.TaskGroup()
         self._background_tasks: Tasks = {}
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
         self._replicas = Replicas()
+        self._drain = Drain(self, self._replicas, self.transfer, on_event)
         self._followers: dict[GroupId, PlacementFollower] = {}
         self._shards: dict[GroupId, tuple[int, int]] = {}
         """For each replica of a shard: its number, and the number of all shards."""
@@ -339,7 +303,7 @@ class Node:
             settings=self.settings,
             limit=self.limits.inbox,
             new_addresses=lambda: self.new_addresses,
-            draining=lambda: self._draining,
+            draining=lambda: self._drain.has_begun,
             on_group_list=self._on_group_list,
             on_report=self.placer.receive,
             on_event=on_event,
@@ -352,8 +316,17 @@ class Node:
             self.settings,
             joining=identity.joining,
         )
-        self._readiness = Readiness(
-            self._replicas, self.machines, is_new=identity.is_new, is_unavailable=self._is_unavailable
+        self.health = NodeHealth(
+            self,
+            self._replicas,
+            self.machines,
+            self.disk,
+            self.membership_watch,
+            self._drain,
+            unchecked=self._unchecked,
+            is_new=identity.is_new,
+            on_health=on_health,
+            on_ready=on_ready,
         )
         self.report = NodeReport(
             self,
@@ -361,10 +334,33 @@ class Node:
             self.machines,
             self.counts,
             reporters=(self.membership_watch, self.peers, self.disk, self.machines),
-            check_needs_leader=lambda replica: (
-                replica.group in self._unchecked and self._lacks_quorum(replica)
-            ),
+            check_needs_leader=self.health.check_needs_leader,
         )
+        # Callers know only the node. Binding its components' methods saves a call on each request.
+        self.drain = self._drain.run
+        self.why_not_ready, self.uncounted_replicas = (
+            self.health.why_not_ready,
+            self.health.uncounted_replicas,
+        )
+        requests = ClientRequests(self, self._replicas, self._shards, self.machines, self._drain, self.counts)
+        self.rejections = requests.rejections
+        self.check = requests.check
+        self.is_sealed = requests.is_sealed
+        self.up_to_seal = requests.up_to_seal
+        self.submit = requests.submit
+        self.read = requests.read
+        self.read_witnessed = requests.read_witnessed
+        self.offer_witnesses = requests.offer_witnesses
+        self.report_leader = requests.report_leader
+        self.query = requests.query
+        self.on_caller_left = requests.on_caller_left
+        self.query_many = requests.query_many
+        self.no_group_reply = requests.no_group_reply
+        self.redirect = requests.redirect
+        self.routing_rejection = requests.routing_rejection
+        self.forwarded_index = requests.forwarded_index
+        self.position = requests.position
+        self.status_frame = requests.status_frame
 
     # -- lifecycle
 
@@ -386,7 +382,7 @@ class Node:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._draining = self.is_exiting = True
+        self._drain.has_begun = self.is_exiting = True
         try:
             try:
                 # Stop the input from the network first, then answer the callers that still wait.
@@ -394,7 +390,7 @@ class Node:
                 await self._transport.close()
                 for replica in self._replicas.values():
                     if error is None:
-                        replica.record_final_state()
+                        replica.state.record_final_state()
                     replica.close()
             finally:  # whatever has failed, the log must not be closed under a write
                 for task in self._background_tasks:
@@ -436,7 +432,7 @@ class Node:
             on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
             skipped=self._skipped.get(group, ()),
         )
-        replica.raft.state.holds_version = replica.deployer.is_unchecked = group in self._unchecked
+        replica.deployer.set_unchecked(group in self._unchecked)
         listed = self.wal.listed.find(group)
         self.ended_logs.note_opened(
             group, "" if listed is None else listed.name, self.wal.recovered(group).last
@@ -473,7 +469,7 @@ class Node:
         """Record that the changed class of an `unchecked` group has passed its check, or that the group is gone."""
         self._unchecked.discard(group)
         if (replica := self._replicas.get(group)) is not None:
-            replica.raft.state.holds_version = replica.deployer.is_unchecked = False
+            replica.deployer.set_unchecked(False)
             self.scheduler.schedule_full(group)
         self.scheduler.schedule_full(META_GROUP)
 
@@ -505,295 +501,6 @@ class Node:
             {},
         )
 
-    async def drain(self, grace: float) -> None:
-        """Transfer leadership, reject new commands and reads, and wait until the pending ones are answered.
-
-        Waits at most `grace` seconds.
-        """
-        if self.failpoints.armed:
-            await self.failpoints.hit("node.before_drain", FailpointError)
-        try:
-            async with asyncio.timeout(grace):
-                await self._transfer_leaderships()
-                self._reject_new_requests()
-                await self._idle.wait()
-                await asyncio.gather(*(replica.snapshot_before_stop() for replica in self._replicas.values()))
-        except TimeoutError:
-            self._reject_new_requests()
-            self._on_event("timed out waiting for pending requests", {"grace_seconds": grace})
-
-    async def _transfer_leaderships(self) -> None:
-        """Transfer the leadership of every group that this node leads.
-
-        The wait for each new leader is bounded, because the target may be about to stop as well.
-        """
-        async with asyncio.TaskGroup() as tasks:
-            for replica in self._replicas.values():
-                if replica.raft.leads:
-                    tasks.create_task(self._hand_over(replica))
-
-    async def _hand_over(self, replica: Replica) -> None:
-        """Transfer one group's leadership, with at most one attempt per other voter."""
-        timeout = 2 * self.settings.election_timeout / 1e6
-        for _ in replica.membership.voters[1:]:
-            if not replica.raft.leads or not self.serves(replica.group):
-                break
-            outcome: TransferOutcome | None = None
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
-                    outcome = await self.transfer(replica.group, None)
-            if isinstance(outcome, TransferFailed):
-                self._on_event(f"did not hand over: {outcome.explanation}", {"group": replica.group})
-
-    def _reject_new_requests(self) -> None:
-        self._draining = True
-        self._idle.clear()
-        for replica in self._replicas.values():
-            replica.wake_leadership_watchers()
-        self.schedule_full_run()
-
-    # -- client requests: each method returns immediately; callbacks run on the event loop, possibly at once
-
-    def rejections(self, group: GroupId, commands: Sequence[Command]) -> Mapping[int, Result]:
-        """Return error replies for the commands that must not enter the log, keyed by position."""
-        replica = self._replicas[group]
-        # A standby's class is not the one that will run the commands, so only the leader validates them.
-        error_replies = {} if replica.is_standby else replica.command_versions.rejections(commands)
-        if group == META_GROUP and GROUPS in map(_machine_number, commands):
-            error_replies = {
-                **error_replies,
-                **{
-                    position: _NOT_FOR_CLIENTS
-                    for position, command in enumerate(commands)
-                    if command.machine == GROUPS
-                },
-            }
-        if group in self._shards:
-            checked = (self._wrong_shard(group, command.machine, command.body) for command in commands)
-            error_replies = {
-                **{position: wrong for position, wrong in enumerate(checked) if wrong},
-                **error_replies,
-            }
-        if self._is_sealed(self._replicas[group]):
-            error_replies = {**dict.fromkeys(range(len(commands)), SEALED), **error_replies}
-        if error_replies:
-            self.counts.commands.add(tuple(error_replies.values()))
-        return error_replies
-
-    def check(self, group: GroupId, command: Command) -> Result | None:
-        """Return the error reply for a command that can never succeed, or None. Too slow to call for every command."""
-        if group in self._shards and (wrong := self._wrong_shard(group, command.machine, command.body)):
-            return wrong
-        replica = self._replicas.get(group)
-        return (
-            None
-            if replica is None or replica.is_standby
-            else replica.applier.checks.explain_rejection(command)
-        )
-
-    def is_sealed(self, group: GroupId) -> bool:
-        """Return whether this node has a replica of the group, and the replica rejects calls because of a split."""
-        return group in self._replicas and self._is_sealed(self._replicas[group])
-
-    def up_to_seal(self, group: GroupId, index: Index) -> Index:
-        """Limit an index for a client to the group's seal. A read in a child would wait in vain for a later index."""
-        seal = self._replicas[group].applier.seal if group in self._replicas else None
-        if seal is None:
-            return index
-        # This replica may lag at a seal that was lifted, and have relayed the results of later commands.
-        if (final := self.machines.listed.topology.seal_of(group)) is None:
-            return min(index, max(seal.at.index, self.forwarded_index(group)))
-        return min(index, final.index)
-
-    def _is_sealed(self, replica: Replica) -> bool:
-        """Return whether a split has frozen a replica's state, or has given its keys to other groups."""
-        listed = self.machines.listed
-        return replica.applier.seal is not None or bool(
-            listed.splits and listed.topology.is_parent(replica.group)
-        )
-
-    def _wrong_shard(self, group: GroupId, machine: int, body: bytes) -> Result | None:
-        """Return the error reply for a call that must not run in this shard, or None."""
-        newest = self._replicas[group].applier.class_versions.newest
-        reason = why_wrong_shard(newest, body, *self._shards[group]) if machine == MACHINE else None
-        return None if reason is None else refusal(Kind.FAILED, reason)
-
-    def submit(self, group: GroupId, commands: Sequence[Command], done: Done) -> None:
-        """Propose or forward commands as one batch, and call `done` once, with one result per command."""
-        done = self.counts.commands.with_counting(done)
-        replica = self._replicas.get(group)
-        if replica is None or self._draining:
-            done([self.no_group_reply(group) if replica is None else replica.closing()] * len(commands))
-            return
-        replica.proposals.submit(tuple(commands), done)  # copied, since the caller may reuse its list
-        self.scheduler.schedule(group)
-
-    def read(self, group: GroupId, level: Level, done: ReadDone) -> None:
-        """Call `done` with None once local state may answer queries at this level, or with an error reply."""
-        done = self.counts.queries.with_counting_refusals(done)
-        if (replica := self._replicas.get(group)) is None:
-            done(self.no_group_reply(group))
-        elif replica.is_standby and replica.leader_address is not None:
-            done(replica.query_refusal())
-        elif level == Level.LOCAL:
-            done(None)
-        elif self._draining:
-            done(replica.closing())
-        elif replica.read(level, done):
-            self.scheduler.schedule(group)
-
-    def read_witnessed(self, group: GroupId, witnesses: Witnesses, done: ReadDone) -> bool:
-        """Like a linearizable `read`, for a client that probes `witnesses`. Return False if `read` must be used."""
-        replica = self._replica_for_witnesses(group)
-        done = self.counts.queries.with_counting_refusals(done)
-        return replica is not None and replica.read_witnessed(witnesses, done)
-
-    def offer_witnesses(self, group: GroupId) -> Witnesses | None:
-        """Return the voters from which a client may choose its witnesses, if this node leads the group."""
-        replica = self._replica_for_witnesses(group)
-        return None if replica is None else replica.raft.role.offer_witnesses()
-
-    def report_leader(self, group: GroupId) -> LeaderReport:
-        """Return the response to a client's probe of a group."""
-        if (replica := self._replicas.get(group)) is None:
-            return LeaderReport(self._cluster_id)
-        raft = replica.raft
-        leader = None if raft.leader is None else replica.membership.member(raft.leader)
-        confirmation = None if self._replica_for_witnesses(group) is None else raft.role.confirmation()
-        address = "" if leader is None else leader.client_address
-        return LeaderReport(self._cluster_id, raft.state.term, address, confirmation)
-
-    def _replica_for_witnesses(self, group: GroupId) -> Replica | None:
-        """Return a group's replica, unless it is about to stop serving and so takes no part in witnessed reads."""
-        replica = self._replicas.get(group)
-        is_ending = replica is None or self._draining or replica.has_ended or self._is_sealed(replica)
-        return None if is_ending else replica
-
-    def query(
-        self, group: GroupId, machine: int, body: bytes, caller: QueryCaller = PATIENT_CALLER
-    ) -> "Result | asyncio.Future[Result]":
-        """Run one query against local state. Return the result, or a future if the query must wait or is slow."""
-        if (replica := self._replicas.get(group)) is None:
-            return self.no_group_reply(group)
-        if machine == GROUPS:
-            if body != POSITION_ONLY:
-                return self._directory_reply()
-            return SEALED_POSITION if self._is_sealed(replica) else Result(Kind.OK)
-        if machine == REPLICA_VIEW:
-            return self._view_reply(replica, body)
-        if group in self._shards and (wrong := self._wrong_shard(group, machine, body)):
-            return wrong
-        ask_again = partial(self._query_again, group, caller)
-        if replica.apply_queue.running and not replica.apply_queue.seems_stuck(self.clock.monotonic()):
-            return replica.query_later(partial(ask_again, machine, body))
-        # The read index is applied by now, and with it the seal if the children may have newer data.
-        if self._is_sealed(replica):
-            return SEALED
-        answer = replica.query(machine, body, ask_again, caller)
-        deliver_answer(answer, self.counts.queries.add_one)
-        return replica.answer_when_confirmed(answer) if replica.quarantine else answer
-
-    def on_caller_left(self, group: GroupId) -> None:
-        """Let a group's state machine free what it holds for a `QueryCaller` whose connection has closed."""
-        if (replica := self._replicas.get(group)) is not None and replica.applier.leader_view.on_change:
-            replica.proposals.feed.notify_soon()
-
-    def _view_reply(self, replica: Replica, body: bytes) -> "asyncio.Future[Result]":
-        return future_of_callback(lambda done: self.start_background(answer_view(replica, body, done)))
-
-    def _query_again(self, group: GroupId, caller: QueryCaller, machine: int, body: bytes) -> Answer:
-        """Run a postponed query. The state may have advanced meanwhile, so the result carries its position."""
-        if not caller.is_waiting():
-            return ASK_AGAIN
-        position = self.position(group)
-
-        def located(result: Result) -> Result:
-            return LateResult(result.kind, result.body, position) if type(result) is Result else result
-
-        answer = self.query(group, machine, body, caller)
-        if isinstance(answer, Result):
-            return located(answer)
-        return future_of_callback(lambda done: deliver_answer(answer, lambda result: done(located(result))))
-
-    def query_many(
-        self, group: GroupId, calls: Sequence[tuple[int, bytes]], caller: QueryCaller = PATIENT_CALLER
-    ) -> "Answers | None":
-        """Run as many of the (machine number, body) queries as fit in one time slice, and return their results.
-
-        Return None if the queries cannot be batched now; the caller must then pass each to `query`.
-        """
-        replica = self._replicas.get(group)
-        if replica is None or replica.quarantine or replica.query_refusal() or GROUPS in map(_first, calls):
-            return None
-        if self._is_sealed(replica):
-            return None
-        if group in self._shards and any(self._wrong_shard(group, *call) for call in calls):
-            return None
-        answers = replica.apply_queue.queries.ask_many(
-            calls, partial(self._query_again, group, caller), caller
-        )
-        if isinstance(answers, list):
-            self._count_answers(answers)
-        else:
-            answers.add_done_callback(lambda late: self._count_answers(late.result()))
-        return answers
-
-    def _count_answers(self, answers: Sequence[Answer]) -> None:
-        self.counts.queries.add(cast(Sequence[Result], answers[:-1]))
-        deliver_answer(answers[-1], self.counts.queries.add_one)
-
-    def no_group_reply(self, group: GroupId, *, expected: bool = False) -> Result:
-        """Return the error reply to a request for a group that this node does not run.
-
-        `expected` means that another node has reported the group, so a retry may succeed.
-        """
-        listed = self.machines.listed
-        if listed.was_removed(group):
-            return refusal(Kind.FAILED, f"the state machine of group {group} was removed from the cluster")
-        if (redirect := self.redirect(group)) is not None:
-            return redirect
-        may_appear = expected or group < listed.next_id  # a listed group, or a future child of a split
-        return refusal(Kind.FAILED, str(NoSuchGroup(group)), retry_after=self.settings.heartbeat * may_appear)
-
-    def redirect(self, group: GroupId) -> Result | None:
-        """Return a reply that names another node of a placed group, or None if clients may use this node.
-
-        Clients must not wait for a replica that is missing, still catching up, or already removed from its group.
-        """
-        if (replica := self._replicas.get(group)) is not None:
-            state = replica.raft.state
-            if state.is_voter and replica.applied >= state.floor.index:
-                return None
-        if (placement := self.machines.listed.placement_of(group)) is None:
-            return None
-        cluster = self._replicas[META_GROUP].membership
-        others = [
-            member
-            for holder in placement.holders
-            if holder.node != self._id and (member := cluster.member(holder.node))
-        ]
-        # Choose at random: any one node may be dead, or may have an older list and send the client back.
-        address = others[self.clock.entropy() % len(others)].client_address if others else None
-        name = self.machines.listed.name_of(group)
-        reason = f"this node has no current replica of {name}; ask {address or 'again'}"
-        return refusal(Kind.FAILED, reason, leader=address, retry_after=self.settings.heartbeat)
-
-    def routing_rejection(self, group: GroupId, routing: int) -> Result | None:
-        """Return an error reply if the client chose the group from outdated knowledge, or else None."""
-        machines = self.machines
-        if routing != Routing.ASSUMED:
-            return MISROUTED if machines.listed.was_removed(group) else None
-        if machines.awaited:
-            return self._directory_reply()
-        return MISROUTED if machines.listed.changes else None
-
-    def _directory_reply(self) -> Result:
-        """Return the encoded directory of state machines, without touching group 0's state, which may be busy."""
-        if awaited := self.machines.awaited:
-            reason = f"the cluster is still adding the state machines {', '.join(awaited)}"
-            return refusal(Kind.FAILED, reason, retry_after=self.settings.heartbeat)
-        return Result(Kind.OK, self.machines.directory.encode())
-
     # -- operator requests
 
     def request(self, group: GroupId, decide: Decide[T]) -> "asyncio.Future[T]":
@@ -809,7 +516,7 @@ class Node:
         """Request a snapshot that includes the index `covers`, unless one exists, and return the progress."""
         schedule, newest = self._replicas[group].snapshot_schedule, self.snapshot_to_copy(group)
         if (newest is None or newest.meta.last.index < covers) and not schedule.progress.writing:
-            if self._replicas[group].replay.has_fault:
+            if not self._replicas[group].state.may.compact:
                 schedule.request_export()
             else:
                 schedule.request()
@@ -818,7 +525,7 @@ class Node:
 
     async def transfer(self, group: GroupId, target: NodeId | None) -> TransferOutcome:
         """Transfer the group's leadership to `target`, or to the best voter if None, and return the outcome."""
-        if self._draining:
+        if self._drain.has_begun:
             return TransferFailed("this node is shutting down")
         request_transfer, now = self._replicas[group].transfer.request, self.clock.monotonic()
         with self._core_input():
@@ -854,7 +561,7 @@ class Node:
 
     def stands_by(self, group: GroupId) -> bool:
         """Return whether this node stores a group whose code it does not run, so that other nodes must serve it."""
-        return group in self._replicas and self._replicas[group].is_standby
+        return group in self._replicas and not self._replicas[group].state.may.take_calls
 
     def leader(self, group: GroupId) -> str:
         """Return the client address of the group's leader, or "" if the leader is this node or unknown."""
@@ -874,16 +581,11 @@ class Node:
 
     def members(self, group: GroupId) -> tuple[str, ...]:
         """Return the client addresses of the group's members."""
-        return tuple(map(_client_address, self._replicas[group].membership.members))
+        return self._replicas[group].client_addresses
 
     def applied(self, group: GroupId) -> Index:
         """Return the index of the group's last entry that this node has applied."""
         return self._replicas[group].applied
-
-    def forwarded_index(self, group: GroupId) -> Index:
-        """Return an index that covers the group's commands which this node has forwarded and got results for."""
-        replica = self._replicas.get(group)
-        return 0 if replica is None else replica.proposals.reflected
 
     async def wait_for_change(self, group: GroupId) -> None:
         """Wait until the group applies an entry, gets or loses a leader, or is closed."""
@@ -892,17 +594,12 @@ class Node:
     def led_term(self, group: GroupId) -> Term | None:
         """Return the term in which this node leads the group, or None if it does not lead or is stopping."""
         replica = self._replicas.get(group)
-        leads = replica is not None and replica.raft.leads and not self._draining
+        leads = replica is not None and replica.raft.leads and not self._drain.has_begun
         return self.term(group) if leads else None
 
     async def wait_for_leader_change(self, group: GroupId) -> None:
         """Wait until `led_term` may have changed."""
         await self._replicas[group].wait_for_leader_change()
-
-    def position(self, group: GroupId) -> Position:
-        """Return the event stream position of the state that the group's queries see now."""
-        replica = self._replicas.get(group)
-        return BEGINNING if replica is None else replica.apply_queue.position
 
     def restored_at(self, group: GroupId) -> Index:
         """Return the last index of the backup that the group was restored from, or 0 if it was not restored."""
@@ -911,22 +608,6 @@ class Node:
     def replays_to(self, group: GroupId) -> Index | None:
         """Return the index that the group must apply before it serves, or None once that index is applied."""
         return self._replicas[group].replays_to
-
-    def status_frame(self, group: GroupId) -> NodeFrame:
-        """Build a client frame that has no results, only the group's members, leader and applied position."""
-        replica = self._replicas[group]
-        position = replica.apply_queue.position
-        return NodeFrame(
-            group=group,
-            members=self.members(group),
-            applied=position.index - 1,
-            begun=position.ordinal,
-            reflected=replica.reflected_at(position),
-            leader=replica.leader_address or "",
-            cluster_id=self._cluster_id,
-            held_up_by=replica.for_callers(replica.apply_queue.problem),
-            term=replica.raft.state.term,
-        )
 
     def log_time(self, group: GroupId) -> Micros | None:
         """Return the log time that a command proposed now would get, or None unless this node leads the group."""
@@ -938,9 +619,13 @@ class Node:
         """Return the group's event stream, or None if its state machine emits no events."""
         return self._replicas[group].apply_queue.events
 
+    def serves_events(self, group: GroupId) -> bool:
+        """Return whether this node has a replica of the group whose events can be trusted."""
+        return group in self._replicas and self._replicas[group].state.may.serve_events
+
     def is_fenced_or_gone(self, group: GroupId) -> bool:
         """Return whether this node's replica of the group is fenced or no longer exists."""
-        return group not in self._replicas or self._replicas[group].raft.state.fence.active
+        return group not in self._replicas or not self._replicas[group].state.may.share
 
     def is_group_serving(self, group: GroupId) -> bool:
         """Return whether this node's replica of the group has caught up and knows a leader."""
@@ -952,7 +637,7 @@ class Node:
 
         If not, another node may find a state machine that this node cannot.
         """
-        return self._serving and all(
+        return self.health.serving and all(
             self.machines.class_of(group.id) for group in self.machines.listed.groups
         )
 
@@ -960,53 +645,13 @@ class Node:
 
     @property
     def serving(self) -> bool:
-        """Whether this node is ready for clients.
-
-        Group 0 must have applied what was committed at startup and know a leader. Every other group must have
-        reached that point once: an election in one of many groups is no reason to send clients elsewhere.
-        Every changed class must have passed its check.
-        """
-        return self._serving
-
-    def why_not_ready(self) -> str:
-        """Return why the node does not serve or does not carry its share of the replicas, or "" if it does both."""
-        if self._draining:
-            reason = "the node is stopping"
-        elif self.membership_watch.joining:
-            reason = "the node is not a member yet"
-        elif self._serving:
-            reason = self._readiness.why_not_ready()
-        elif names := self.machines.failed_names:
-            reason = f"the node cannot run {names[0]}: see `raftlog status`"
-        else:
-            reason = next(
-                filter(None, (each.deployer.why_not_ready for each in self._replicas.values())), ""
-            ) or (
-                "the node knows no leader, or has not yet applied the entries that were committed when it started"
-            )
-        if self._is_ready == bool(reason):
-            self._is_ready = not reason
-            self._on_ready(self._is_ready)
-        return reason
+        """Whether this node is ready for clients (see `NodeHealth`)."""
+        return self.health.serving
 
     @property
     def has_halted_replica(self) -> bool:
         """Whether the replay of some group differs from what was acknowledged."""
-        return any(replica.replay.mismatch is not None for replica in self._replicas.values())
-
-    def uncounted_replicas(self) -> dict[GroupId, str]:
-        """Return why, for each replica that its group could not rely on if another node stopped now."""
-        if self._draining:
-            shared = "is stopping"
-        elif self._awaits_check():  # the node exits if the check fails
-            shared = "is checking a changed class"
-        else:
-            shared = "has a disk that hangs" if self.disk.hangs else ""
-        return {
-            group: reason
-            for group, replica in self._replicas.items()
-            if (reason := shared or replica.health.why_not_counted)
-        }
+        return any(Standing.HALTED in replica.state.standings for replica in self._replicas.values())
 
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted ids of the groups that this node runs."""
@@ -1032,13 +677,13 @@ class Node:
     def newest_snapshot(self, group: GroupId) -> Manifest | None:
         """Return the group's newest durable snapshot, or None if there is none or the replica is fenced."""
         replica = self._replicas.get(group)
-        trusted = replica is not None and not replica.raft.state.fence.reason
+        trusted = replica is not None and replica.state.may.share
         return self.wal.snapshots.newest(group) if trusted else None
 
     def snapshot_to_copy(self, group: GroupId) -> Manifest | None:
         """Return the snapshot for backups and archives: `newest_snapshot`, or an export while that cannot advance."""
         exports = self.wal.snapshots.exports(group)
-        if exports and not self.is_fenced_or_gone(group) and self._replicas[group].replay.has_fault:
+        if exports and not self.is_fenced_or_gone(group) and not self._replicas[group].state.may.compact:
             return exports[-1]
         return self.newest_snapshot(group)
 
@@ -1046,7 +691,7 @@ class Node:
 
     def count_crossings(self) -> int:
         """Return how many groups that this node leads hold their commands for a switch of code."""
-        return sum(replica.raft.state.holds_log for replica in self._replicas.values())
+        return sum(replica.raft.state.constraints.holds_log for replica in self._replicas.values())
 
     def awaits_deployment(self, code: Code) -> bool:
         """Return whether some replica with this code stands by, although it has run its group before."""
@@ -1105,7 +750,7 @@ class Node:
         started_at = now = self.clock.monotonic()
         scheduler = self.scheduler
         self.peers.frames_processed()
-        always_full, any_full = self._draining or self.wal.full, False
+        always_full, any_full = self._drain.has_begun or self.wal.full, False
         # A group whose deadline has passed needs a full run, unless it is idle and a coalesced heartbeat is enough.
         while scheduler.due:
             if not self._heartbeats.try_heartbeat(group := scheduler.due.popleft(), now):
@@ -1153,7 +798,8 @@ class Node:
             self._on_joined()
         if self.membership_watch.deadline is not None:
             self.scheduler.schedule_full_at(META_GROUP, self.membership_watch.deadline, now)
-        self._report_health(now)
+        self.health.update(now)
+        self._drain.check_idle()
 
     def _hold_level(self) -> None:
         """Keep every group at its feature level until the replay of all groups has proved right.
@@ -1161,68 +807,13 @@ class Node:
         An earlier release does not start if any one group has risen.
         """
         replicas = self._replicas.values()
-        holds = any(replica.replay.holds_level for replica in replicas) or any(
+        holds = any(replica.state.replay.holds_level for replica in replicas) or any(
             group not in self._replicas and self.wal.count(group) for group in self.wal.groups()
         )
         for replica in replicas:
-            replica.raft.state.holds_level = holds
+            if replica.raft.state.constraints.holds_level != holds:
+                replica.raft.constrain(holds_level=holds)
 
     def _still_votes(self) -> bool:
         """Return whether this node still votes in a group other than group 0, which may need it to elect a leader."""
         return any(self._replicas[group].raft.state.is_voter for group in self._followers)
-
-    def _report_health(self, now: Micros) -> None:
-        up = not self._draining and not self.disk.hangs and self._has_started()
-        serving = up and self._replicas[META_GROUP].serving and not self._awaits_check()
-        if serving != self._serving:
-            self._serving, self._readiness_due = serving, now
-            self._on_health(serving)
-        # Readiness visits every group, so it is not computed after each run.
-        if now >= self._readiness_due:
-            if self.why_not_ready() and serving:
-                self._readiness_due = now + self.settings.heartbeat
-                self.scheduler.schedule_full_at(META_GROUP, self._readiness_due, now)
-            else:
-                self._readiness_due = now + self.settings.election_timeout
-        if self._draining and all(replica.idle for replica in self._replicas.values()):
-            self._idle.set()
-
-    def _has_started(self) -> bool:
-        """Return whether every group known during startup has caught up and known a leader at least once."""
-        if self._caught_up is not None:
-            for group in chain(self._replicas, (listed.id for listed in self.machines.own_groups)):
-                if group not in self._caught_up:
-                    if (replica := self._replicas.get(group)) is None or not self._has_replica_started(
-                        replica
-                    ):
-                        return False
-                    self._caught_up.add(group)
-            if self.machines.awaited:
-                return False
-            self._caught_up = None
-        return True
-
-    def _has_replica_started(self, replica: Replica) -> bool:
-        if replica.replay.mismatch is not None:
-            return False
-        return replica.serving or self._is_unavailable(replica)
-
-    def _awaits_check(self) -> bool:
-        """Return whether a changed class has yet to be checked on a group that is available."""
-        return not all(
-            group in self._replicas and self._is_unavailable(self._replicas[group])
-            for group in self._unchecked
-        )
-
-    def _is_unavailable(self, replica: Replica) -> bool:
-        """Return whether a replica's group has no quorum, and is placed or empty, so the others need not wait."""
-        listed, group = self.machines.listed, replica.group
-        return self._lacks_quorum(replica) and (
-            listed.placement_of(group) is not None or group in listed.empty_parents
-        )
-
-    def _lacks_quorum(self, replica: Replica) -> bool:
-        has_waited = (
-            self.clock.monotonic() - self._created_at >= _LEADERLESS_TIMEOUTS * self.settings.election_timeout
-        )
-        return has_waited and replica.replays_to is None and replica.raft.leader is None

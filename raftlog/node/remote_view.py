@@ -71,7 +71,7 @@ async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], No
         return done(refusal(Kind.BAD_COMMAND, f"these are no events of the state machine: {error!r}"))
     events, wait = EventBatch(), min(MAX_WAIT, request.wait)
     if request.events_from is not None:
-        if replica.raft.state.fence.active or (stream := replica.apply_queue.events) is None:
+        if not replica.state.may.serve_events or (stream := replica.apply_queue.events) is None:
             return done(_NO_EVENTS)
         try:
             async with asyncio.timeout(2 * MAX_WAIT):  # the stream of a closed replica may never open

@@ -4,17 +4,7 @@
 queued commands, requests read indexes, performs the core's `Ready`, and applies committed entries. `LogWriter`
 calls `Replica.on_durable` after each sync.
 
-A replica withholds its state machine's state from clients in these conditions:
-
-- *standby*: the node's code is not in force. Ends with a switch to that code (`raftlog.node.deploying`).
-- *unverified*: the replica is new or has other surroundings. Ends at the log's next digests (`Marks`).
-- *restoring*: the state is being rebuilt from a snapshot and the log. Ends when the state has caught up.
-- *stopped*: applying has failed, for example on an unreadable entry. Ends when a retry or a rebuild succeeds.
-- *halted*: the replay after a restart differs from what was acknowledged. Only an operator ends that (`ReplayCheck`).
-- *quarantined*: the state **may** be wrong, because a command failed in a way that other replicas may not share.
-  Results wait until a quorum confirms the state (`Quarantine`).
-- *fenced*: the state **is** wrong, because a quorum has a different digest. Queries are rejected until a peer's
-  snapshot has replaced the state (`raftlog.core.state.fence`).
+`ReplicaState` owns the state, and says what the replica may do with it.
 """
 
 import asyncio
@@ -23,19 +13,14 @@ from functools import partial
 from random import Random
 from typing import Final
 
-import msgspec
-
-from raftlog.core.digests import Origin
-from raftlog.core.entry import CommandId, Entry
-from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId
+from raftlog.core.entry import CommandId
+from raftlog.core.ids import GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow, VoteRequest
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.raft import Raft
 from raftlog.core.ready import (
     NoStateRight,
-    ReadRefused,
-    ReadReleased,
     Ready,
     RoleChanged,
     StatesDiffer,
@@ -43,55 +28,41 @@ from raftlog.core.ready import (
 )
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
-from raftlog.core.versions import Versions
-from raftlog.core.witnesses import Witnesses
 from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.event import Position
-from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.result import Result
-from raftlog.machine.state_machine import MACHINE, StateMachine
-from raftlog.node.applying.event_stream import EventStream
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
-from raftlog.node.applying.queries import Answer, Ask, WaitingQuery, deliver_answer
 from raftlog.node.applying.quota import QuotaWatch
 from raftlog.node.calls.blocked_machine import BlockedMachineHandler
 from raftlog.node.calls.call_samples import CallSamples
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
-from raftlog.node.calls.read_queue import ReadDone, ReadQueue
+from raftlog.node.calls.replica_reads import ReplicaReads
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
 from raftlog.node.conditions import Reporter
 from raftlog.node.context import GroupContext
 from raftlog.node.core_logging import log_event
-from raftlog.node.deploying.deployer import STANDBY_ORIGIN, Deployer
+from raftlog.node.deploying.deployer import Deployer
 from raftlog.node.limits import NodeLimits
-from raftlog.node.log_feeder import LogFeeder
 from raftlog.node.membership.leadership_transfer import TransferTracker
 from raftlog.node.metrics import GroupCounts
 from raftlog.node.misplaced_keys import MisplacedKeys
 from raftlog.node.replica_health import ReplicaHealth
 from raftlog.node.snapshots.retention import Retention
-from raftlog.node.snapshots.schedule import SnapshotSchedule
-from raftlog.node.snapshots.transfer import SnapshotFetcher
-from raftlog.node.state.apply_queue import APPLY_SLICE, Applied, ApplyQueue
-from raftlog.node.state.quarantine import Quarantine
-from raftlog.node.state.replay_check import ReplayCheck
-from raftlog.node.state.restorer import StateRestorer
-from raftlog.node.state.state_recorder import StateRecorder
+from raftlog.node.state.apply_queue import Applied, ApplyQueue
+from raftlog.node.state.replica_state import ReplicaState
+from raftlog.node.state.standing import Standing
 from raftlog.node.state_comparison import StateDigests
-from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent
-from raftlog.util.event_loop import future_of_callback
 
 MAX_DEFERRED_ENTRIES: Final = 16
 """The max number of committed entries that a follower leaves unapplied in order to apply them as a batch."""
-_ORDINARY_READ_FAILPOINTS: Final = ("reads.before_ask", "reads.before_release", "reads.before_answer")
-"""The failpoints that a witnessed read would bypass."""
 
 
 class Replica:
-    """Drives one `Raft` core and one `Applier`: feeds inputs to the core, and performs its effects in order.
+    """Drives one `Raft` core: feeds inputs to the core, and performs its effects in order.
 
     Nothing is awaited between an input and its effects on the core, or while a `Ready` is performed. So inputs
     never interleave, and the core's decisions still hold when they are performed.
@@ -116,109 +87,39 @@ class Replica:
         self.group = group
         self.context = context
         self._failpoints = context.failpoints
-        self._node = node
         self._settings = settings
         self._on_event = on_event
         self.counts = GroupCounts()
         self._leader_changed = asyncio.Event()
-        # The state machine, the queue that applies entries to it, and the stream of its events.
-        self.apply_queue = ApplyQueue(
-            machine,
+        core = partial(Raft, node=node, group=group, settings=settings, random=random, now=now)
+        self.state = ReplicaState(
+            context,
             group,
-            context.clock,
-            on_event,
-            context.offload.runner(),
-            context.failpoints,
-            versions=recovered.base.membership.membership.versions,
+            core,
+            recovered,
+            machine,
+            limits=limits,
+            retention=retention,
             skipped=skipped,
-            folder=context.scratch,
-            code=None if context.codes is None else context.codes.code_of(machine),
-            explains_faults=context.explains_faults,
+            on_event=on_event,
+            quorum_timeout=FORWARD_TIMEOUT * settings.election_timeout,
         )
-        self.apply_queue.on_late = context.schedule_run
-        self.applier = self.apply_queue.applier
-        newest = self.applier.class_versions
-        if newest.emits:
-            ring = context.wal.ring(group, retention.event_bytes)
-            self.apply_queue.events = EventStream(
-                ring,
-                group=group,
-                max_bytes=limits.events,
-                on_event=on_event,
-                first_unconfirmed=lambda: self.quarantine.first_unconfirmed,
-            )
-        # What was applied is committed, so the replay needs no leader to reach the last recorded entry.
-        self.replay = ReplayCheck(context, group, self.apply_queue, recovered, on_event)
-        if self.replay.verify_to > recovered.hard_state.commit:
-            hard_state = msgspec.structs.replace(recovered.hard_state, commit=self.replay.verify_to)
-            recovered = msgspec.structs.replace(recovered, hard_state=hard_state)
-        # The Raft core, which tells peers the versions and methods that this state machine supports.
-        self.raft = Raft(
-            node=node,
-            group=group,
-            recovered=recovered,
-            settings=settings,
-            random=random,
-            now=now,
-            versions=Versions(context.level, newest.version),
-            calls=newest.encoded_catalog,
-        )
+        self.raft, self.applier = self.state.raft, self.state.applier
+        self.apply_queue, self.snapshot_schedule = self.state.apply_queue, self.state.snapshot_schedule
         if context.wal.listed.placement_of(group) is not None:
             self.on_placed()
-        # The components that verify the state, save it in snapshots, and restore it.
-        self.quarantine = Quarantine(
-            self.raft, self.apply_queue, context.clock, FORWARD_TIMEOUT * settings.election_timeout
+        self.health = ReplicaHealth(self.state, lambda: self.deployer.is_serving_by_proxy)
+        self.deployer: Deployer = Deployer(
+            self.state, self.health, recovered, on_event, self._abandon_proposals
         )
-        self._state_recorder = StateRecorder(
-            context,
-            group,
-            self.apply_queue,
-            self.replay,
-            lambda: self._is_trusted and not self.quarantine,
-            on_event,
-        )
-        self.snapshot_schedule = SnapshotSchedule(
-            context,
-            group,
-            self.raft,
-            retention,
-            machine,
-            self.applier,
-            on_event,
-            events=self.apply_queue.events,
-            confirmed=self.quarantine.wait_for_quorum,
-        )
-        self.health = ReplicaHealth(
-            self.raft,
-            self.apply_queue,
-            context.clock.monotonic,
-            lambda: self.deployer.is_serving_by_proxy if self.is_standby else None,
-        )
-        self.deployer: Deployer = Deployer(self, recovered, on_event)
         self.state_digests = StateDigests(context, group, self.raft)
-        self.restorer = StateRestorer(
-            context, group, self.raft, self.apply_queue, self.snapshot_schedule, self.deployer, on_event
-        )
-        self._feeder = LogFeeder(
-            context, group, self.raft, self.apply_queue, self.restorer, limits.apply, on_event
-        )
-        # In a deployment every node may go through a snapshot, and then none would have the events before it.
-        self._fetcher = SnapshotFetcher(
-            context,
-            node,
-            group,
-            self.raft,
-            on_event,
-            self.apply_queue.events,
-            lambda: self.is_standby or self.replay.mismatch is not None,
-        )
         # The components that take commands and reads from their arrival to their reply.
         self._errors = ErrorReplies(
             node,
             group,
             self.raft,
             settings.heartbeat,
-            lambda: self.for_callers(self.apply_queue.problem or self._code_obstacle),
+            lambda: self.for_callers(self.apply_queue.problem or self.deployer.obstacle),
         )
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors)
         self.transfer = TransferTracker(self.raft, node, settings)
@@ -230,28 +131,25 @@ class Replica:
             settings=settings,
             limits=limits,
             errors=self._errors,
-            apply_queue=self.apply_queue,
-            quarantine=self.quarantine,
+            state=self.state,
             command_versions=self.command_versions,
             counts=self.counts,
             deployer=self.deployer,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
-        self.timer_schedule = TimerSchedule(context, self.raft, self.apply_queue, self.proposals, on_event)
-        self._reads = ReadQueue(context.boot, limits.reads, timeout=settings.election_timeout)
+        self.timer_schedule = TimerSchedule(self.state, self.proposals, on_event)
+        self.reads = ReplicaReads(self.state, self.transfer, self._errors, self.counts, limits.reads)
+        self._reads = self.reads.queue
         self._deferral = ApplyDeferral(context, group, self.apply_queue, self._reads)
         self._blocked_handler = BlockedMachineHandler(
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
         )
         self.quota = QuotaWatch(group, self.applier, context.skipped_checks)
-        self.call_samples = CallSamples(newest.newest)
-        self._misplaced_keys = MisplacedKeys(context, self.apply_queue, on_event)
+        self.call_samples = CallSamples(self.applier.class_versions.newest)
+        self._misplaced_keys = MisplacedKeys(self.state, on_event)
         self.reporters: Sequence[Reporter] = (
-            self.apply_queue,
+            self.state,
             self.deployer,
-            self.replay,
-            self._state_recorder,
-            self.snapshot_schedule,
             self.proposals.handlers,
             self.quota,
             self.apply_queue.table_watch,
@@ -260,18 +158,10 @@ class Replica:
         )
         """The components whose conditions operators see."""
         # The progress that the replica remembers between runs.
-        self._replay_to: Index = max(recovered.hard_state.commit, self.raft.state.snapshot.index)
-        """The commit index at startup."""
         self._pause_end: Micros | None = None
         """When the slower followers of this leader are due to get their batch, as of the last run."""
-        self._stepped_down = False
-        """Whether the replica has given up leading because it cannot apply entries."""
-        self._origin: Origin | None = None
-        """The code that produced the state, as last reported to the core."""
         self.has_ended = False
         """Whether the replica was removed or has failed. Queued writes may finish, but no new effect is performed."""
-        self._restoring = False
-        """Whether the core was told that the state has not caught up yet."""
         self._leadership = self.raft.leadership
         """The core's leadership at the last run, to detect leader changes."""
         self.watchers: dict[asyncio.Future[None], tuple[Index, NodeId | None]] = {}
@@ -279,14 +169,12 @@ class Replica:
 
     def start(self) -> None:
         """Begin restoring the state, and schedule the first run."""
-        self.restorer.begin()
-        if self.apply_queue.events is not None:
-            self.context.start_background(self.apply_queue.events.run())
+        self.state.start(self.deployer)
         self.context.schedule_full_run()
 
     def on_placed(self) -> None:
         """Keep skipped commands from new replicas, whose nodes may not know that operators have skipped them."""
-        self.raft.state.skipped_entries = tuple(command.entry for command in self.applier.skipped)
+        self.raft.constrain(skipped_entries=tuple(command.entry for command in self.applier.skipped))
 
     async def end(
         self, reason: str = "its state machine was removed from the cluster", retry_after: Micros = 0
@@ -297,7 +185,7 @@ class Replica:
         self.context.writer.discard(self.group)
         await self.snapshot_schedule.end()
         await self.context.cancel_tasks()
-        await self._fetcher.drop_incomplete()
+        await self.state.fetcher.drop_incomplete()
         await self.apply_queue.wait_until_idle(INTERRUPT_SECONDS)
         self.apply_queue.release()
         self.raft.state.log.disable_cache()
@@ -317,9 +205,7 @@ class Replica:
             raise
         if type(message) is Heartbeat:
             self.health.on_heartbeat(message, self.raft.state.now)
-        if self.apply_queue.unreadable_index is not None and self.raft.state.hole is None:
-            # A leader has replaced the unreadable entry.
-            self.apply_queue.on_entry_readable(self.apply_queue.unreadable_index)
+        self.state.resume_if_repaired()
         # Fast path: the leader is waiting for this follower, so do not wait for the scheduler.
         leader_waits = type(message) is AppendRequest or (type(message) is Heartbeat and message.for_reads)
         if leader_waits and self.raft.leadership is self._leadership and not self.raft.leads:
@@ -338,62 +224,6 @@ class Replica:
         now = self.raft.state.now
         self._perform_ready(now)
         return self._deferral.needs_run(now)
-
-    def read(self, level: Level, done: ReadDone) -> bool:
-        """Answer or queue a read that has just arrived, and return whether the replica needs a run."""
-        if self._reads.full:
-            done(self._errors.busy("too many reads wait here already"))
-        else:
-            self._reads.add_read(level, done, self.context.clock.monotonic())
-        return bool(self._reads)
-
-    def read_witnessed(self, witnesses: Witnesses, done: ReadDone) -> bool:
-        """Answer or queue a linearizable read without a heartbeat round. Return False if the read needs that round."""
-        if self._reads.full or (index := self.raft.role.witnessed_index(witnesses)) is None:
-            return False
-        if self._failpoints.armed and any(map(self._failpoints.has_rule, _ORDINARY_READ_FAILPOINTS)):
-            return False
-        self.counts.witnessed_reads += 1
-        self._reads.add_witnessed(index, done, self.raft.state.now)
-        if self._reads:
-            self.context.schedule_run()
-        return True
-
-    def query(
-        self, machine: int, body: bytes, ask_again: Ask | None = None, caller: QueryCaller = PATIENT_CALLER
-    ) -> Answer:
-        """Run a query against the current state, or return the error reply from `query_refusal`."""
-        return self.query_refusal(is_users=machine == MACHINE) or self.apply_queue.queries.ask(
-            machine, body, ask_again, caller
-        )
-
-    def query_refusal(self, *, is_users: bool = False) -> Result | None:
-        """Return an error reply if the state is fenced, restoring, stopped or in use, or None if queries may run."""
-        if reason := self.raft.state.fence.reason:
-            return self._errors.fenced(reason)
-        # Without a leader to redirect to, a full disk still allows the user's queries that need no read index.
-        is_readable = self.apply_queue.can_serve or (
-            is_users and self.raft.leader is None and self.apply_queue.has_stopped_intact
-        )
-        if not is_readable or self.apply_queue.running or not self.deployer.marks.is_verified:
-            return self._errors.cannot_apply()
-        return None
-
-    def query_later(self, ask: Callable[[], Answer]) -> "asyncio.Future[Result]":
-        """Call `ask` once the running command or query has finished, and return a future of the result."""
-        return future_of_callback(
-            lambda done: self.apply_queue.queries.waiting.append(
-                WaitingQuery(lambda: deliver_answer(ask(), done), lambda: done(self._errors.cannot_apply()))
-            )
-        )
-
-    def answer_when_confirmed(self, answer: Answer) -> "asyncio.Future[Result]":
-        """Return a future that withholds a query's result until a quorum is known to have the same state."""
-        return future_of_callback(
-            lambda done: self.quarantine.hold(
-                partial(deliver_answer, answer, done), partial(done, self._errors.quarantined())
-            )
-        )
 
     async def wait_for_change(self) -> None:
         """Wait until the replica applies an entry, gets or loses a leader, or is closed."""
@@ -424,7 +254,7 @@ class Replica:
             proposals,
             transfer,
             self._reads.deadline,
-            self.quarantine.deadline,
+            self.state.deadline,
             self.timer_schedule.deadline,
         )
         return min(due for due in times if due is not None)
@@ -454,17 +284,13 @@ class Replica:
             self._start_full_run(now)
         self.proposals.propose(now)
         if self._reads:
-            self._request_read_indexes(now)
+            self.reads.request_indexes(now)
         self._perform_ready(now)
         # Applied entries and due timers can produce more commands and effects. `|` makes both calls run.
         if self._apply(now) | self.timer_schedule.propose_due(now):
             self.proposals.propose(now)
             self._perform_ready(now)
-        # Release quarantined results and events if a quorum has confirmed the state meanwhile.
-        if self.quarantine:
-            self.quarantine.release_confirmed(now)
-            if self.apply_queue.events is not None:
-                self.apply_queue.events.wake_readers()
+        self.state.end_run(now, full=full)
         if full:
             self._end_full_run(now)
         if self.proposals.feed.has_changes:
@@ -481,27 +307,10 @@ class Replica:
             if seen != present and not watcher.done():
                 watcher.set_result(None)
 
-    def _report_origin(self, now: Micros) -> None:
-        """Tell the core if the history of the code that produced the state (`Origin`) has changed."""
-        if (origin := STANDBY_ORIGIN if self.is_standby else self.apply_queue.origin) is not self._origin:
-            self._origin = origin
-            self.raft.state_origin(origin, now)
-
     def _start_full_run(self, now: Micros) -> None:
         """Do the work that elapsed time or a leader change has made due, before commands are proposed."""
-        self._fetcher.remove_incomplete(now)
         self.state_digests.compare_when_due(now)
-        self._report_origin(now)
-        # Tell the core when the state starts or stops restoring, so that other nodes lead meanwhile.
-        if (restoring := not self._caught_up) is not self._restoring:
-            self._restoring = restoring
-            self.raft.state_restoring(restoring, now)
-        # If applying had stopped and its retry is due, rebuild the state from a snapshot and the log.
-        if self.apply_queue.retry(now):
-            self.raft.state_rebuilt()
-            self.restorer.begin()
-        # After the retry, so that this run sees the stop and gives up leading.
-        self.apply_queue.stop_if_tables_failed()
+        self.state.start_full_run(now)
         # Answer the callers that a leader change or a blocked state machine would leave waiting.
         self.transfer.note_leader(now)
         self.health.note_leader(now)
@@ -510,23 +319,11 @@ class Replica:
         self.transfer.note_transfer()
         self.proposals.propose_declarations(now)
         self._blocked_handler.handle_overrun(now)
-        if not self.apply_queue.stopped and not self.apply_queue.running and not self.is_standby:
+        if self.raft.leads and not self.apply_queue.running and self.state.may.run_timers:
             self._expiry.expire_sessions(self.applier, now)
 
-    def _request_read_indexes(self, now: Micros) -> None:
-        for request in self._reads.pop_requests(now) if self.transfer.vacant_until is None else ():
-            if self._failpoints.armed:
-                self._failpoints.hit_now("reads.before_ask")
-            # Read the clock again: since this run began, the lease may have expired and a new read may have
-            # arrived.
-            self.raft.read_index(request.id, self.context.clock.monotonic(), lease=request.lease)
-            self.context.schedule_full_run_at(self.raft.role.timeout, now)  # the core's timeout for the read
-
     def _end_full_run(self, now: Micros) -> None:
-        """Start a snapshot if one is due, and time out callers that have waited too long."""
-        if self.raft.state.fetching is None:
-            self.replay.after_fetch()
-        self._take_snapshot(now)
+        """Time out callers that have waited too long."""
         if self._misplaced_keys.is_enabled:
             self._misplaced_keys.scan_if_changed()
         self.proposals.expire_overdue(now)
@@ -565,10 +362,9 @@ class Replica:
         """Answer all waiting callers with an error."""
         self._wake_watchers(None)
         self.wake_leadership_watchers()
-        self.apply_queue.close()
+        self.state.close()
         self.proposals.close(reason, retry_after)
         self.transfer.close()
-        self.quarantine.close()
         self._reads.abandon(self._errors.rejected(f"{reason}; ask another", retry_after))
 
     # -- performing effects
@@ -600,32 +396,19 @@ class Replica:
                 self._failpoints.hit_now("replica.before_submit")
             self.context.writer.submit(self, ready)
         for load in ready.loads:
-            self.context.start_background(self._feeder.load(load))
+            self.state.load(load)
         if ready.install is not None:
-            fetched = self._fetcher.last_fetched
-            assert fetched is not None, "the core requests an install, but no snapshot was fetched"
-            assert fetched.meta == ready.install, f"{ready.install} is to be installed, fetched was {fetched}"
-            self.restorer.install(fetched)
-            self.replay.on_install(fetched.meta.last.index)
+            self.state.install(ready.install)
         # Only note the commit index here. `_apply` applies the entries in time slices.
         if ready.apply is not None:
             self.apply_queue.target_index = ready.apply.last
             self.counts.count_committed(ready.apply.last, now)
         for read in ready.reads:
-            match read:
-                case ReadReleased():
-                    self._release(read)
-                case ReadRefused() if self.transfer.is_changing_leader:
-                    self._reads.requeue(read.id)
-                case ReadRefused():
-                    self._reads.reject(read.id, self._errors.not_leader(known=read.leader is not None))
+            self.reads.on_read_index(read)
         if ready.snapshot_wanted:
             self.snapshot_schedule.request()
-        if ready.fetch is not None and not self.replay.may_fetch():
-            self.raft.fetch_failed(now)
-        elif ready.fetch is not None:
-            self.replay.before_fetch(ready.fetch.last.index)
-            self._fetcher.begin(ready.fetch)
+        if ready.fetch is not None:
+            self.state.fetch(ready.fetch, now)
         for event in ready.events:
             if isinstance(event, TransferEnded):
                 self.transfer.record_end(event.reason)
@@ -643,192 +426,65 @@ class Replica:
             self.raft.timeout_now_dropped(dropped, now)
             self._perform_ready(now)
 
-    def _release(self, read: ReadReleased) -> None:
-        if self._failpoints.armed and self._failpoints.fails("reads.before_release"):
-            self._reads.reject(read.id, self._errors.not_leader())
-        else:
-            self._reads.release(read.id, read.index)
-
     # -- applying
 
     def _apply(self, now: Micros) -> bool:
-        """Apply entries for one time slice, and return whether the core may have new effects.
-
-        Remaining entries are left for the next run.
-        """
-        self._feeder.feed_apply_queue()
-        deadline = now + APPLY_SLICE
-        has_applied = False
-        # Alternate between applying entries and running the queries that waited for the state machine.
-        while self.apply_queue.busy:
-            if self._state_recorder.is_enabled:
-                self._state_recorder.before_applying(now)
-            if entries := self.apply_queue.step(deadline, self.proposals.commands_of):
-                self._record(entries, now)
-                if self.applier.is_at_checkpoint:
-                    self._capture_checkpoint(now)
-                for applied in entries:
-                    self._entry_applied(applied, now)
-                has_applied = True
-            if self.apply_queue.queries.waiting and not self.apply_queue.running:
-                self.apply_queue.queries.run_waiting()
-            self._feeder.feed_apply_queue()
-            if self.context.clock.monotonic() >= deadline:
-                break
-        if self.apply_queue.queries.waiting and not self.apply_queue.running:
-            self.apply_queue.queries.run_waiting()  # a query has ended
-        if self.apply_queue.refused is not None:
-            self.deployer.on_refused(self.apply_queue.refused)
-        if self.deployer.standby is not None:
-            self.deployer.standby.wake()
-        if self.raft.state.disputed is not None:
-            self.replay.dispute(self.raft.state.disputed)
-        # A node that cannot apply entries must not lead. It may lead again once its state is usable.
-        if self.apply_queue.stopped:
-            self._step_down(now)
+        """Apply entries for one time slice, answer reads, and return whether the core may have new effects."""
+        has_applied = self.state.apply(now, self.proposals.commands_of, self._on_applied)
+        self.deployer.wake_standby()
+        if self.state.step_down_if_stopped(now):
+            self._reads.abandon(self._errors.cannot_apply())
             return True
-        if self._stepped_down and self.apply_queue.can_serve:
-            self._stepped_down, self.raft.state.unreproduced = False, None
-            self.raft.allow_leading(True, "", now)
-        if self.apply_queue.busy:
-            self.context.schedule_run()
         if has_applied:
             self._deferral.until = now + self._settings.pause
-        # Answer the reads whose index is applied now. If the disk is full or hangs, reject the reads that wait for
-        # entries which are not stored here.
-        if (has_applied or self._reads) and self.apply_queue.can_serve and self.deployer.marks.is_verified:
-            if self._failpoints.armed and self._reads:
-                self._failpoints.hit_now("reads.before_answer")
-            self._reads.answer_up_to(self.applied)
-            if self.raft.state.disk.room is not None or self.raft.state.disk.stalled(now):
-                self._reads.reject_beyond(self.raft.state.log.durable, self._errors.lags_behind())
+        if (has_applied or self._reads) and self.state.may.end_reads:
+            self.reads.answer_applied(now)
         elif self._reads and (index := self.deployer.knows_cluster_to):
             # These are the node's own reads. No client's query runs until the own state has come that far.
-            self.apply_queue.max_applied = max(self.apply_queue.max_applied, index)
+            self.state.require_index(index)
             self._reads.answer_up_to(index)
         return has_applied
 
-    def _step_down(self, now: Micros) -> None:
-        """Give up leading because entries cannot be applied, so neither commands nor reads could be answered."""
-        if self.apply_queue.unreadable_index is not None:
-            self.raft.entry_damaged(self.apply_queue.unreadable_index, now)
-        else:
-            self._stepped_down, mismatch = True, self.replay.mismatch
-            self.raft.state.unreproduced = None if mismatch is None else mismatch.recorded
-            self.raft.allow_leading(False, "it cannot apply what it decides", now)
-        self._reads.abandon(self._errors.cannot_apply())
-
-    def _record(self, entries: Sequence[Applied], now: Micros) -> None:
-        """Record what a time slice has produced. This comes before any result is sent, also after a quarantine."""
-        last = entries[-1]
-        if last.may_have_diverged:  # such an entry ends its slice
-            if not self.quarantine and len(entries) > 1:
-                self.replay.record(entries[:-1])
-            self.quarantine.add_unconfirmed(last.entry.index, now)
-        if self.quarantine:
-            self.quarantine.hold(partial(self.replay.record, entries), lambda: None)
-        else:
-            self.replay.record(entries)
-        if self._state_recorder.is_enabled:
-            self._state_recorder.on_applied(entries, now)
+    def _on_applied(self, entries: Sequence[Applied], now: Micros) -> None:
         if self._misplaced_keys.is_enabled:
             self._misplaced_keys.on_applied(entries)
+        for applied in entries:
+            if self._failpoints.armed:
+                self._failpoints.hit_now("applying.before_report")
+            entry = applied.entry
+            self.snapshot_schedule.count_entry(entry.size)
+            if not self.state.is_catching_up:
+                self.counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
+            self.state.report_applied(entry, applied.digest, now)
+            self.state_digests.on_applied(entry, self.applier, recent=entry.index > self.state.replay_to)
+            self.deployer.on_applied(entry)
+            self.proposals.answer_callers(entry, applied.replies)
+
+    def _abandon_proposals(self) -> None:
+        self.proposals.abandon_proposals()
 
     def accept_replay(self) -> list[str]:
         """Accept a replay that differs from what was acknowledged, and return a description of each difference."""
-        state = self.raft.state
-        accepted = [*self.replay.accept(state.snapshot.index, state.log.last.index), *self.deployer.accept()]
-        state.fence.cancel_request()
-        self.raft.state.unreproduced = None
+        accepted = [*self.state.accept_replay(), *self.deployer.accept()]
         for text in accepted:
             self._on_event(f"an operator has accepted that {text}", {})
         self.context.schedule_full_run()
         return accepted
 
-    def record_final_state(self) -> None:
-        """Record the state of a node that stops without an error."""
-        self._state_recorder.close()
-
-    def _entry_applied(self, applied: Applied, now: Micros) -> None:
-        if self._failpoints.armed:
-            self._failpoints.hit_now("applying.before_report")
-        entry = applied.entry
-        self.snapshot_schedule.count_entry(entry.size)
-        if not self._restoring:
-            self.counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
-        if entry.index >= self.raft.state.applied:
-            self._report_origin(now)
-            self.raft.applied(entry.index, applied.digest, now)
-        self.state_digests.on_applied(entry, self.applier, recent=entry.index > self._replay_to)
-        self.deployer.on_applied(entry, now)
-        self.proposals.answer_callers(entry, applied.replies)
-
-    def on_followed(self, entry: Entry, digest: int) -> None:
-        """Note an entry that a standby's helper has applied."""
-        if entry.index >= self.raft.state.applied:
-            now = self.context.clock.monotonic()
-            self._report_origin(now)
-            self.raft.applied(entry.index, digest, now)
-
-    # -- snapshots
-
-    @property
-    def _is_trusted(self) -> bool:
-        return not (self.raft.state.fence.reason or self.raft.state.fence.wants_state)
-
-    def _capture_checkpoint(self, now: Micros) -> None:
-        if self._is_trusted and not self.replay.has_fault and self.apply_queue.can_capture:
-            self.snapshot_schedule.capture_checkpoint(now)
-
-    def snapshot_for_crossing(self, at: EntryId) -> None:
-        """Take a snapshot at a crossing's mark, for the standbys that cannot run the old code."""
-        if (
-            self.applied == at.index > self.raft.state.snapshot.index
-            and not self.snapshot_schedule.progress.writing
-        ):
-            self.snapshot_schedule.request(by_capture=True)
-
-    async def snapshot_before_stop(self) -> None:
-        """Take a last snapshot if no helper could run this class, so that changed code has nothing to replay."""
-        codes, schedule = self.context.codes, self.snapshot_schedule
-        if (
-            codes is None
-            or self.applier.deployment is None
-            or codes.can_keep(self.applier.class_versions.make)
-        ):
-            return
-        await schedule.wait_until_idle()
-        await self.apply_queue.wait_until_idle()
-        if self.applied > self.raft.state.snapshot.index:
-            schedule.request(by_capture=True)
-            self._take_snapshot(self.context.clock.monotonic())
-            await schedule.wait_until_idle()
-
-    def _take_snapshot(self, now: Micros) -> None:
-        schedule, work = self.snapshot_schedule, None
-        if not self._is_trusted or self.is_standby or not self.deployer.marks.is_verified:
-            return
-        if self.replay.has_fault:
-            if self.apply_queue.can_capture:
-                work = schedule.begin_export(now, self.replay.last_state)
-        elif schedule.due(now) and self.apply_queue.can_capture:
-            work = schedule.begin_snapshot(self.applier, now, self.replay.last_state)
-        if work is not None:
-            self.context.start_background(work)
-
     # -- status
 
     @property
     def serving(self) -> bool:
-        """Whether the replica is not fenced, has applied everything committed at startup, and knows a leader."""
-        if self.is_standby:
+        """Whether the replica may run queries, has applied everything committed at startup, and knows a leader."""
+        if not (may := self.state.may).take_calls:
             return self.deployer.is_serving_by_proxy
-        return not self.raft.state.fence.reason and self._caught_up and self.raft.leader is not None
+        return may.query and self.applied >= self.state.replay_to and self.raft.leader is not None
 
     @property
-    def is_standby(self) -> bool:
-        """Whether the node's code is not in force, so that the replica only votes and stores entries."""
-        return self.deployer.standby is not None
+    def replays_to(self) -> Index | None:
+        """The index that the replica must apply before it serves; None once that index is applied, or after a halt."""
+        is_stuck = Standing.HALTED in self.state.standings or self.deployer.lacks_helper
+        return None if is_stuck or self.applied >= self.state.replay_to else self.state.replay_to
 
     def for_callers(self, problem: str | None) -> str:
         """Return why the replica cannot apply entries, as any caller may read it. A problem may quote stored data."""
@@ -837,35 +493,19 @@ class Replica:
         return problem or ""
 
     @property
-    def _code_obstacle(self) -> str | None:
-        if self.is_standby:
-            return self.deployer.problem or "its code is not in force yet"
-        return None if self.deployer.marks.is_verified else "it has yet to verify its state against the log"
-
-    @property
-    def _caught_up(self) -> bool:
-        """Whether the state includes every entry that was known to be committed at startup."""
-        return (
-            self.apply_queue.can_serve and self.applied >= self._replay_to and self.deployer.marks.is_verified
-        )
-
-    @property
-    def replays_to(self) -> Index | None:
-        """The index that the replica must apply before it serves; None once that index is applied, or after a halt."""
-        standby = self.deployer.standby
-        is_replaying = self.replay.mismatch is None and not (standby is not None and standby.why_no_state)
-        return self._replay_to if is_replaying and self.applied < self._replay_to else None
-
-    @property
     def idle(self) -> bool:
         """Whether no command, read or query is pending."""
-        has_waiting_results = self.quarantine.deadline is not None or self.apply_queue.queries.waiting
+        has_waiting_results = self.state.deadline is not None or self.apply_queue.queries.waiting
         return not (self.proposals or self._reads or has_waiting_results)
 
     @property
     def membership(self) -> Membership:
         """The membership that is currently in effect."""
         return self.raft.state.membership
+
+    @property
+    def client_addresses(self) -> tuple[str, ...]:
+        return tuple([member.client_address for member in self.membership.members])
 
     @property
     def applied(self) -> Index:
@@ -876,7 +516,7 @@ class Replica:
     def size(self) -> int:
         """The approximate bytes that a new replica would have to copy, or that this new replica has copied so far."""
         newest = self.context.wal.snapshots.newest(self.group)
-        snapshot = self._fetcher.received_bytes if newest is None else newest.size
+        snapshot = self.state.fetcher.received_bytes if newest is None else newest.size
         events = 0 if self.apply_queue.events is None else self.apply_queue.events.stored_bytes
         return snapshot + events + self.snapshot_schedule.bytes_since_snapshot
 
@@ -891,10 +531,6 @@ class Replica:
 
     def status(self) -> Status:
         return self.raft.status()
-
-    @property
-    def waiting_reads(self) -> int:
-        return len(self._reads)
 
     def handler_statuses(self) -> tuple[HandlerStatus, ...]:
         if not (outbox := self.applier.outbox).queues:

@@ -9,8 +9,7 @@ from collections.abc import Callable
 from raftlog.core.ids import Index, Micros
 from raftlog.core.leadership.reconfiguration import CatchUp
 from raftlog.core.message import Heartbeat
-from raftlog.core.raft import Raft
-from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.replica_state import ReplicaState
 
 
 class ReplicaHealth:
@@ -20,18 +19,13 @@ class ReplicaHealth:
     index would not do: under a backlog of slow commands no replica ever reaches it.
     """
 
-    def __init__(
-        self,
-        raft: Raft,
-        apply_queue: ApplyQueue,
-        clock: Callable[[], Micros],
-        standby_counts: Callable[[], bool | None] = lambda: None,
-    ) -> None:
-        """`standby_counts` returns whether a standby has done its part, or None if the replica is no standby."""
+    def __init__(self, state: ReplicaState, standby_counts: Callable[[], bool]) -> None:
+        """`standby_counts` returns whether a standby has done its part."""
         self._standby_counts = standby_counts
-        self._raft = raft
-        self._apply_queue = apply_queue
-        self._clock = clock
+        self._state = state
+        self._raft = raft = state.raft
+        self._apply_queue = state.apply_queue
+        self._clock = state.context.clock.monotonic
         self._timeout = raft.state.settings.election_timeout
         self._rounds: CatchUp | None = None
         """None until a heartbeat has said how far the leader is."""
@@ -64,9 +58,9 @@ class ReplicaHealth:
     def why_not_running(self) -> str:
         """The fault that keeps the replica from storing or applying entries, or "". Catching up is no fault."""
         state = self._raft.state
-        if self._apply_queue.stopped:
+        if not self._state.may.apply:
             return "has stopped applying entries"
-        if state.fence.reason:
+        if self._state.why_fenced:
             return "is fenced"
         if not state.log_intact:
             return "has lost log entries"
@@ -100,9 +94,13 @@ class ReplicaHealth:
 
     def _keeps_up(self) -> bool:
         state, applied = self._raft.state, self._apply_queue.applied
-        if (counts := self._standby_counts()) is not None:  # only its log matters to the group
-            return counts and self._rounds is not None and state.log.durable >= self._leader_applied
-        if self._raft.leader is None or not self._apply_queue.can_serve or state.installing:
+        if not (may := self._state.may).take_calls:  # only a standby's log matters to the group
+            return (
+                self._standby_counts()
+                and self._rounds is not None
+                and state.log.durable >= self._leader_applied
+            )
+        if self._raft.leader is None or not may.inspect or state.installing:
             return False
         if self._raft.leads:  # the first entry of its term follows everything that was committed before
             return state.log.term_at(applied) == state.term

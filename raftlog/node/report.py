@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterator, Sequence
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId
-from raftlog.core.raft import Raft
 from raftlog.node.conditions import Condition, Notice, Problem, Reporter
 from raftlog.node.context import NodeContext
 from raftlog.node.core_logging import difference_text
@@ -86,7 +85,7 @@ class NodeReport:
                 Notice.CLASS_UNCHECKED,
                 "its changed class cannot be compared on the entries that it missed until there is a leader",
             )
-        yield from _core_conditions(replica.raft)
+        yield from _core_conditions(replica)
         for reporter in replica.reporters:
             yield from reporter.conditions()
 
@@ -112,7 +111,7 @@ class NodeReport:
 
     def _table_sizes(self, replica: Replica) -> dict[str, tuple[int, int]]:
         queue = replica.apply_queue
-        sizes = queue.table_watch.sizes if queue.can_serve and not replica.raft.state.fence.reason else {}
+        sizes = queue.table_watch.sizes if replica.state.may.query else {}
         return {} if sizes and self._machines.listed.topology.is_parent(replica.group) else sizes
 
     def _group_measures(self, replica: Replica) -> GroupMeasures:
@@ -128,7 +127,7 @@ class NodeReport:
             handlers=replica.handler_statuses(),
             tables=self._table_sizes(replica),
             proposed=replica.proposals.unapplied_commands,
-            reads=replica.waiting_reads,
+            reads=len(replica.reads.queue),
             queues=replica.proposals.queues,
             snapshots=SnapshotMeasures(
                 taken=progress.taken,
@@ -138,8 +137,9 @@ class NodeReport:
         )
 
 
-def _core_conditions(raft: Raft) -> Iterator[Condition]:
-    if reason := raft.state.fence.reason:
+def _core_conditions(replica: Replica) -> Iterator[Condition]:
+    raft = replica.raft
+    if reason := replica.state.why_fenced:
         advice = "where no peer is healthy any more, see `raftlog docs lost-quorum`"
         yield Condition(
             Problem.FENCED, f"fenced, it serves no queries until it has a peer's state ({advice}): {reason}"

@@ -58,6 +58,7 @@ from raftlog.node.disk_health import HUNG_TIMEOUT
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
 from raftlog.node.placement.status import PlacementStatus
+from raftlog.node.state.standing import Standing
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.archive_service import ArchiveService
 from raftlog.server.build_info import runtime_versions
@@ -437,7 +438,7 @@ class OperatorService:
             return CheckpointProgress(manifest=encode_manifest(manifest))
         _check_code(node, group)
         _check_replay(node, group)
-        if replica.apply_queue.stopped:
+        if not replica.state.may.apply:
             raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
         if schedule.is_writing_checkpoint(id):
             _check_disk(node, group)
@@ -562,9 +563,9 @@ def _check_code(node: Node, group: GroupId) -> None:
 
 def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -> None:
     """Raise `CallRefused` if a difference in its replay keeps a replica from taking snapshots."""
-    if (replay := node.replica(group).replay).has_fault and not accepts_export:
-        raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {replay.warning}")
-    if replay.mismatch is not None:
+    if not (state := node.replica(group).state).may.compact and not accepts_export:
+        raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {state.replay.warning}")
+    if Standing.HALTED in state.standings:
         raise CallRefused(Code.FAILED_PRECONDITION, node.replica(group).apply_queue.problem or "")
 
 

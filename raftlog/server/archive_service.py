@@ -105,7 +105,7 @@ class ArchiveService:
         entries = await _read_entries(node, group, request.first, response.applied)
         # Send a digest only if our state is not suspected of diverging, and was not replaced while we read the
         # entries.
-        is_trusted = state.origin == response.origin and not (state.fence.active or replica.quarantine)
+        is_trusted = state.origin == response.origin and replica.state.may.vouch
         digest = state.digests.at(entries[-1].index) if is_trusted else None
         return msgspec.structs.replace(response, entries=msgspec.msgpack.encode(entries), digest=digest or 0)
 

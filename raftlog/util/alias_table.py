@@ -374,7 +374,7 @@ FORMER_PATHS = {
     "raftlog.node.fork": "raftlog.node.copies",
     "raftlog.node.gc_tuning": "raftlog.node.collecting",
     "raftlog.node.group_manager": "raftlog.node.machine_changes raftlog.node.machines",
-    "raftlog.node.log_feeder": "raftlog.node.log_reader",
+    "raftlog.node.state.log_feeder": "raftlog.node.log_reader",
     "raftlog.node.log_writer": "raftlog.node.writer",
     "raftlog.node.membership.leadership_transfer": "raftlog.node.membership.transfer",
     "raftlog.node.membership_sync": "raftlog.node.following",

@@ -211,7 +211,7 @@ class Reconfiguration:
         The promotion leads to the deletion of another replica, which may be the only replica that could lead.
         """
         state, progress = self._state, self._progress[node]
-        if state.chosen_leader is None or node in state.promotable_standbys:
+        if state.chosen_leader is None or node in state.constraints.promotable_standbys:
             return True
         return progress.applied >= state.memberships[-1].index and not progress.unfit
 

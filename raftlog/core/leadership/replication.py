@@ -133,7 +133,7 @@ class Replication:
         """Send the next batch from memory, have it loaded from disk, or offer a snapshot if it is compacted."""
         state, first = self._state, progress.next_index
         if state.log.term_at(first - 1) is None or (
-            state.skipped_entries and self._must_not_replay(peer, first)
+            state.constraints.skipped_entries and self._must_not_replay(peer, first)
         ):
             self._snapshot_needed(peer, progress)
             return
@@ -150,7 +150,7 @@ class Replication:
         """Return whether a learner would reach a skipped command from `first` on. A new replica would apply it."""
         state = self._state
         return peer in state.membership.learners and any(
-            first <= entry.index and state.log.matches(entry) for entry in state.skipped_entries
+            first <= entry.index and state.log.matches(entry) for entry in state.constraints.skipped_entries
         )
 
     def send_loaded(

@@ -197,7 +197,7 @@ class LeadershipTransfer:
         """Begin a transfer to a higher-ranked voter if one is due, unless a transfer or joint consensus is active."""
         target = self._priorities.due_target(self._is_fit, self._progress)
         idle = self.pending is None and not self._state.membership.joint and term_committed
-        idle = idle and not self._state.holds_log
+        idle = idle and not self._state.constraints.holds_log
         if target is not None and idle and self._progress[target].match_index >= self._state.committed:
             self.start(target)
 

@@ -114,7 +114,7 @@ class Follower(Role):
         may be the only one that can win.
         """
         state, self._deferred = self.state, self._deferred + 1
-        is_second_choice = state.degraded and not state.campaigns_undeferred
+        is_second_choice = state.degraded and not state.constraints.campaigns_undeferred
         return is_second_choice and self._deferred <= DEFERRED_CAMPAIGNS and not state.backoff_exponent
 
     def step(self, message: Message) -> Transition | None:
@@ -482,7 +482,7 @@ def build_heartbeat_ack(state: State, message: Heartbeat) -> HeartbeatAck:
         if state.skipped_digest_index == message.wants_state_digest
         else 0,
         wall=state.reported_wall,
-        unreproduced=state.unreproduced,
+        unreproduced=state.constraints.unreproduced,
     )
 
 

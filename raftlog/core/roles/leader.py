@@ -131,8 +131,11 @@ class Leader(Role):
         state = self.state
         state.led_term = state.term
         payload = NEW_HISTORY if state.log.last.index + 1 == state.membership.new_history_at else b""
-        if state.prepared_switch is not None and state.prepared_switch[0] == state.log.last:
-            payload += state.prepared_switch[1]
+        if (
+            state.constraints.prepared_switch is not None
+            and state.constraints.prepared_switch[0] == state.log.last
+        ):
+            payload += state.constraints.prepared_switch[1]
             self._announced = state.log.last.index + 1
         self.term_start = self._create(EntryKind.NO_OP, payload).index
         self._heartbeat()
@@ -144,7 +147,7 @@ class Leader(Role):
 
     @property
     def _is_log_frozen(self) -> bool:
-        return self._transfer.pending is not None or self.state.holds_log
+        return self._transfer.pending is not None or self.state.constraints.holds_log
 
     def _first_of_term(self) -> Index:
         return self.term_start

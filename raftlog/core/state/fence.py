@@ -64,11 +64,6 @@ class Fence:
         """Whether the node has a state that clients may see."""
         return not self.active and not self.wants_state
 
-    def cancel_request(self) -> None:
-        """Ask for no snapshot any more, unless the state is wrong or lost."""
-        if not self.wants_state:
-            self.min_snapshot_index, self.outdated = 0, False
-
     def divergence_range(self, last: Index) -> tuple[Index, Index]:
         """Return the first and last entry that may have caused a digest mismatch at index `last`."""
         return min(self.agreed, last - 1) + 1, last

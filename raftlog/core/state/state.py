@@ -19,6 +19,7 @@ from typing import Any, Final
 import msgspec
 import xxhash
 
+from raftlog.core.constraints import Constraints
 from raftlog.core.digests import UNKNOWN_ORIGIN, Digests, StateDigest, Unreproduced
 from raftlog.core.entry import Entry, EntryKind, create_entry
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros, NodeId, Term
@@ -97,30 +98,15 @@ class State:
         self.random = random
         self.versions = versions
         """The versions that this node supports."""
-        self.holds_version = False
-        """Whether this node keeps the group at its command version, because its class has yet to be checked."""
-        self.holds_level = False
-        """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
-        self.campaigns_undeferred = False
-        """Whether this node is a standby that has never known a leader: all nodes may have restarted with new code."""
-        self.promotable_standbys: frozenset[NodeId] = frozenset()
-        """On a leader, the followers that may become voters although their code is not in force."""
-        self.holds_log = False
-        """Whether this node, as leader, appends only no-ops of its driver, because the state crosses to other code."""
-        self.prepared_switch: tuple[EntryId, bytes] | None = None
-        """An entry, and the payload with which this node begins its term if it is elected with that last entry."""
-        self.unreproduced: Unreproduced | None = None
-        """The recorded digest that this node's replay has failed to reproduce, for the leader to compare."""
+        self.constraints = Constraints()
         self.disputed: Unreproduced | None = None
-        """The last such digest that a follower has reported to this node."""
+        """The last digest that a follower's replay has failed to reproduce."""
         self.calls = calls
         """The methods that this node's state machine knows, encoded like `Membership.calls`."""
         self.slot: int | None = None
         """The number that selects the group's preferred leader (`Raft.set_slot`); None if there is only one group."""
         self.chosen_leader: NodeId | None = None
         """The preferred leader of a placed group, which overrides the slot."""
-        self.skipped_entries: tuple[EntryId, ...] = ()
-        """The entries of a placed group with commands that operators have skipped. Learners get a snapshot instead."""
         self.floor = recovered.floor
         """A committed entry without which no node may be elected. This node may have deleted its copy."""
         self._ranked: tuple[Membership | None, object, dict[NodeId, int]] = None, None, {}
@@ -182,8 +168,6 @@ class State:
         """Whether this node still votes in this group but no longer in the cluster, and so should not lead."""
         self.serving = False
         """Whether this node's front end could serve the group as its leader. Such a voter outranks all others."""
-        self.cut_off = False
-        """Whether this new replica of a placed group reaches no majority of its future voters, and so must not vote."""
         self.removed = False
         """Whether a peer reported this node's removal. The node does not campaign until a leader contacts it."""
         self.announced: MembershipAt | None = None
@@ -260,8 +244,10 @@ class State:
         """The versions to which this node lets the group rise."""
         own, in_force = self.versions, self.membership.versions
         return Versions(
-            min(own.level, in_force.level) if self.holds_level else own.level,
-            min(own.command_version, in_force.command_version) if self.holds_version else own.command_version,
+            min(own.level, in_force.level) if self.constraints.holds_level else own.level,
+            min(own.command_version, in_force.command_version)
+            if self.constraints.holds_version
+            else own.command_version,
         )
 
     @property
@@ -317,7 +303,7 @@ class State:
     @property
     def unfit(self) -> bool:
         """Whether this node is degraded, leaving, cut off or unable to lead, so that another node should lead."""
-        return self.degraded or self.leaving or self.cut_off or not self._can_lead
+        return self.degraded or self.leaving or self.constraints.cut_off or not self._can_lead
 
     @property
     def lost_whole_log(self) -> bool:

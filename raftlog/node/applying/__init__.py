@@ -1,4 +1,4 @@
-"""Applies committed entries to the state machine, and runs queries against it.
+"""What `raftlog.node.state.apply_queue` needs to run a state machine's commands and queries.
 
 - `queries`: runs queries, and interrupts overdue queries.
 - `machine_thread`: the thread on which commands and queries run.

@@ -18,7 +18,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying.queries import deliver_answer
 from raftlog.node.calls.batches import batch_size
-from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.replica_state import ReplicaState
 
 _Proceed = Callable[[Sequence[Command], Mapping[int, Result]], None]
 """Takes the commands of a batch, and the rejections by position."""
@@ -39,9 +39,9 @@ class DryRuns:
     Invariant: each batch proceeds exactly once, in the order of arrival.
     """
 
-    def __init__(self, apply_queue: ApplyQueue, on_change: Callable[[], object]) -> None:
+    def __init__(self, state: ReplicaState, on_change: Callable[[], object]) -> None:
         """`on_change` asks for a call of `advance`."""
-        self._apply_queue = apply_queue
+        self._state, self._apply_queue = state, state.apply_queue
         self._on_change = on_change
         self._batches = deque[_Batch]()
         self._left_in_round = 0
@@ -76,7 +76,7 @@ class DryRuns:
         while self._batches and not self._is_asking:
             queries = filter(None, self._batches[0].queries)
             untried = next((query for query in queries if query not in self._replacements), None)
-            if untried is not None and self._apply_queue.can_serve:
+            if untried is not None and self._state.may.inspect:
                 if self._left_in_round:
                     self._is_asking = True
                     deliver_answer(

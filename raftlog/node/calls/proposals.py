@@ -36,8 +36,7 @@ from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import ELECTION_HEARTBEATS, TransferTracker
 from raftlog.node.metrics import GroupCounts
-from raftlog.node.state.apply_queue import ApplyQueue
-from raftlog.node.state.quarantine import Quarantine
+from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.port import Forward, ForwardReply
 
 BATCHING_THRESHOLD = 32
@@ -82,8 +81,7 @@ class ProposalQueue:
         settings: Settings,
         limits: NodeLimits,
         errors: ErrorReplies,
-        apply_queue: ApplyQueue,
-        quarantine: Quarantine,
+        state: ReplicaState,
         command_versions: CommandVersions,
         counts: GroupCounts,
         deployer: CodeGate,
@@ -96,8 +94,8 @@ class ProposalQueue:
         self._settings = settings
         self._limits = limits
         self._errors = errors
-        self._apply_queue = apply_queue
-        self._quarantine = quarantine
+        self._apply_queue = apply_queue = state.apply_queue
+        self._state = state
         self._command_versions = command_versions
         self._counts = counts
         self._deployer = deployer
@@ -108,7 +106,7 @@ class ProposalQueue:
             context, raft, apply_queue, int((FORWARD_TIMEOUT - 0.5) * settings.election_timeout), limits.queue
         )
         self.feed.view.submit = self._submit_own
-        self._dry_runs = DryRuns(apply_queue, context.schedule_run)
+        self._dry_runs = DryRuns(state, context.schedule_run)
         self._applier = apply_queue.applier
         self.handlers = HandlerGate(
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
@@ -252,7 +250,7 @@ class ProposalQueue:
             refused = self._errors.rejected(reason, self._settings.heartbeat)
         if refused is not None:
             answer([refused] * len(commands))
-        elif not self._apply_queue.is_standby and (rejections := self._command_versions.rejections(commands)):
+        elif self._state.may.take_calls and (rejections := self._command_versions.rejections(commands)):
             _submit_accepted(rejections, commands, answer, partial(self.submit, origin=sender))
         else:
             self.submit(commands, answer, sender)
@@ -292,7 +290,7 @@ class ProposalQueue:
             self._dry_runs.advance(is_settled=not (queue or self._proposals))
         if not queue.size:
             return
-        if not self._apply_queue.is_standby and self._applier.has_own_state:
+        if self._state.may.validate:
             self._command_versions.recheck(queue, is_due=self._has_unchecked)
             self._has_unchecked = False
         else:
@@ -430,7 +428,7 @@ class ProposalQueue:
             proposal.reject(
                 self._errors.rejected("another leader's entry took its place in the log; it did not happen")
             )
-        elif self._raft.state.fence.reason:
+        elif not self._state.may.share:
             proposal.reject(
                 refusal(
                     Kind.UNKNOWN,
@@ -438,7 +436,7 @@ class ProposalQueue:
                 )
             )
         else:
-            self._quarantine.hold(
+            self._state.when_confirmed(
                 partial(proposal.deliver_results, results), partial(proposal.reject, _UNCONFIRMED_REPLY)
             )
 

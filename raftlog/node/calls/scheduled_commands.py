@@ -19,8 +19,7 @@ from raftlog.machine.state_machine import SESSIONS
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.conditions import Condition, Problem
-from raftlog.node.context import GroupContext
-from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import OnEvent
 
 MAX_TIMERS_PER_ENTRY: Final = 256
@@ -44,19 +43,10 @@ class TimerSchedule:
     leader change after an idle day would delay every timer by a day.
     """
 
-    def __init__(
-        self,
-        context: GroupContext,
-        raft: Raft,
-        apply_queue: ApplyQueue,
-        proposals: ProposalQueue,
-        on_event: OnEvent,
-    ) -> None:
+    def __init__(self, state: ReplicaState, proposals: ProposalQueue, on_event: OnEvent) -> None:
         self._on_event = on_event
-        self._context = context
-        self._raft = raft
-        self._apply_queue = apply_queue
-        self._applier = apply_queue.applier
+        self._state = state
+        self._context, self._raft, self._applier = state.context, state.raft, state.applier
         self._proposals = proposals
         self._proposed = False
         self._retry_at: Micros = 0
@@ -123,10 +113,9 @@ class TimerSchedule:
     @property
     def _state_is_current(self) -> bool:
         """Whether the state may be read, and has applied an entry of the current term."""
-        queue, state = self._apply_queue, self._raft.state
-        if queue.running or not queue.can_serve or state.fence.reason:
+        if self._state.apply_queue.running or not self._state.may.run_timers:
             return False
-        return self._applier.applied.term == state.term
+        return self._applier.applied.term == self._raft.state.term
 
     def _next_tick(self) -> Micros:
         """Return the log time at which an idle log needs its next tick."""

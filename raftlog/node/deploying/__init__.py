@@ -8,7 +8,6 @@ begins a term with the switch. An attempt that fails leaves no switch in the log
 - `deployer`: a replica's side of all this, and its messages to the leader. Start here.
 - `standby`: follows the log with the earlier code, rehearses, and crosses.
 - `switching`: the leader decides on the next code, and conducts the crossing.
-- `parts`: what these components use of their replica.
 
 `raftlog.node.codes` is the port through which a node identifies its classes, and reaches earlier code.
 """

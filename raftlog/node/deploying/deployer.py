@@ -1,7 +1,7 @@
 """`Deployer`: one replica's part in deployments. Decides when the replica stands by, and talks to the leader."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from raftlog.core.deployment import (
@@ -16,25 +16,22 @@ from raftlog.core.deployment import (
     common_code,
     encode_record,
 )
-from raftlog.core.digests import Origin
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.versions import LOGS_CODE
-from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
+from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.code.stored_names import stored_names
-from raftlog.node.codes import Codes
 from raftlog.node.conditions import Condition, Notice, Problem
-from raftlog.node.deploying.parts import ReplicaParts
 from raftlog.node.deploying.standby import Standby
 from raftlog.node.deploying.switching import Switching
-from raftlog.node.state.marks import Marks
+from raftlog.node.replica_health import ReplicaHealth
+from raftlog.node.state.replica_state import ReplicaState
+from raftlog.node.state.standing import Standing
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 
-STANDBY_ORIGIN: Final = Origin(1 << 63, 1 << 63)
-"""The origin that a standby reports, so that the core compares no digests with it. Marks and switches do that."""
 _REPEATS_PER_TIMEOUT: Final = 4
 """How often a report or a notice is repeated within an election timeout."""
 _LIFETIME_TIMEOUTS: Final = 2
@@ -44,32 +41,35 @@ _LIFETIME_TIMEOUTS: Final = 2
 class Deployer:
     """Connects a replica with its `Standby`, its `Marks` and, while it leads, its `Switching`.
 
-    A follower that runs the code in force, and waits for nothing, sends no message. Without a `Codes` port the node
-    names no code, and its applier runs every entry.
+    A follower that runs the code in force, and waits for nothing, sends no message.
     """
 
-    def __init__(self, replica: ReplicaParts, recovered: Recovered, on_event: OnEvent) -> None:
+    def __init__(
+        self,
+        replica: ReplicaState,
+        health: ReplicaHealth,
+        recovered: Recovered,
+        on_event: OnEvent,
+        on_stand_by: Callable[[], None],
+    ) -> None:
         self._replica = replica
         self._context = context = replica.context
         self._raft, self._state = replica.raft, replica.raft.state
-        self._applier, self._queue = replica.applier, replica.apply_queue
+        self._applier = replica.applier
         self._on_event = on_event
-        self._codes: Codes | None = context.codes
-        self._surroundings = tuple(sorted(context.surroundings(self._applier.class_versions.newest).items()))
-        first = recovered.base.membership
-        self._is_founder = first.index == 0 and first.membership.member(self._state.node) is not None
+        self._codes = context.codes
+        self._health = health
+        self._on_stand_by = on_stand_by
         self._is_empty_at_start = recovered.last + 1 in (1, self._state.membership.new_history_at)
         """Whether the log has no entry of its history: the node is new, or was just restored."""
         self._inherited: Deployment | None = None
         """The deployment in the backup that the history has begun with, if the node has seen that."""
-        self.marks = Marks(
-            replica, self._surroundings, is_newcomer=not recovered.last and not self._is_founder
-        )
+        self.marks = replica.marks
         self.standby: Standby | None = None
         self._last_standby: Standby | None = None
         """The standby from before a fetched snapshot, whose findings the next one keeps."""
         self._task: asyncio.Task[object] | None = None
-        self._is_accepted = self._codes is not None and self._codes.is_accepted(self._applier.code)
+        self._is_accepted = self._codes.is_accepted(self._applier.code)
         self._has_served = False
         """Whether the node has been ready in this group, as a standby or with its own code."""
         self._announced: Deployment | None = None
@@ -78,8 +78,7 @@ class Deployer:
         self._is_prepared = self._has_known_leader = False
         self._own_turn_after: Index = 0
         """The last switch to other code that the node's own class has run into."""
-        self.is_unchecked = False
-        """Whether the node's changed class has yet to pass its comparison with the old class."""
+        self._is_unchecked = False
         # On a follower.
         self._notice: CodeNotice | None = None
         self._notice_at: Micros = 0
@@ -96,22 +95,17 @@ class Deployer:
 
     def _prepare_first_switch(self) -> None:
         """Let the first entry of a new history name its leader's code, so that no state is ever without one."""
-        state = self._state
-        if (
-            self._codes is not None
-            and self._is_empty_at_start
-            and state.membership.versions.level >= LOGS_CODE
-        ):
+        if self._is_empty_at_start and self._logs_code:
             own = self._applier.code
             per_host = () if self._inherited is None else self._inherited.code.per_host
             code = common_code([own], dict(own.modules).keys() & per_host)
-            state.prepared_switch = self._first_entry_follows, self._switch_to(code, None)
+            self._raft.constrain(prepared_switch=(self._first_entry_follows, self._switch_to(code, None)))
 
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
         marked = None if crossing is None else crossing.marked
         names = stored_names(self._applier.class_versions.newest) if code.id else ()
-        return encode_record(Switch(marked, self._surroundings, code, names))
+        return encode_record(Switch(marked, self.marks.surroundings, code, names))
 
     # -- standing by
 
@@ -142,11 +136,10 @@ class Deployer:
         self, base: Manifest | None, code: Code | None, deployment: Deployment | None = None
     ) -> None:
         """Become a standby at the snapshot `base`, with a helper for `code` unless that is None."""
-        assert self._codes is not None, "without the port, every entry runs"
         earlier = self._last_standby
         self.stop_standing_by()
         standby = self.standby = Standby(
-            self._replica, self._codes, self._on_event, self._take_over, is_accepted=self._is_accepted
+            self._replica, self._on_event, self._take_over, is_accepted=self._is_accepted
         )
         standby.learn(deployment)
         if earlier is None:
@@ -154,8 +147,8 @@ class Deployer:
         else:
             standby.continue_from(earlier)
         self._last_standby = standby
-        self._replica.proposals.abandon_proposals()
-        self._queue.stand_by(0 if base is None else base.meta.last.index)
+        self._on_stand_by()
+        self._replica.stand_by(0 if base is None else base.meta.last.index)
         self._task = self._context.start_background(standby.run(base, code, self._own_turn_after))
         self._context.schedule_full_run()
 
@@ -164,36 +157,23 @@ class Deployer:
         if self._task is not None and self._task is not asyncio.current_task():
             self._task.cancel()
         self.standby = self._task = None
-        self.marks.on_replaced()
 
     def _take_over(self, base: Manifest, state: RestoredState | None) -> None:
         self._last_standby = None
-        self._state.fence.cancel_request()
-        self._replica.restorer.take_over(base, state)
+        self._replica.take_over(base, state)
 
-    def on_refused(self, refusal: OtherCode | ReplayDiffers) -> None:
-        """React to an entry that the applier has refused."""
-        applier, restorer = self._applier, self._replica.restorer
-        if isinstance(refusal, ReplayDiffers):
-            self._replica.replay.on_log_differs(refusal)
-            self._context.schedule_full_run()
-            return
-        if applier.deployment is None:
-            # The entries so far belong to that code too, so the state that they have given here is void.
-            self._replica.replay.on_code_named(refusal.needed)
-            self._raft.state_rebuilt()
-            restorer.begin()
-        elif not applier.has_own_state:  # the switch to the own code was not committed after all
-            restorer.begin()
-        else:
-            number = applier.deployment.number + 1
-            known = Deployment(refusal.needed, refusal.index, self._state.log_time, (), number)
-            # A node that was serving has peers with the new state. Otherwise a helper may know the code.
-            self._has_served = self._replica.health.has_caught_up and self._raft.leader != self._state.node
-            self._own_turn_after = refusal.index
-            self.stand_by(
-                restorer.usable_snapshot, None if self._has_served else applier.deployment.code, known
-            )
+    def on_superseded(self, deployment: Deployment, refusal: OtherCode, base: Manifest | None) -> None:
+        """Stand by, because the node's class has run into a switch from its `deployment` to other code."""
+        known = Deployment(refusal.needed, refusal.index, self._state.log_time, (), deployment.number + 1)
+        # A node that was serving has peers with the new state. Otherwise a helper may know the code.
+        self._has_served = self._health.has_caught_up and self._raft.leader != self._state.node
+        self._own_turn_after = refusal.index
+        self.stand_by(base, None if self._has_served else deployment.code, known)
+
+    def wake_standby(self) -> None:
+        """Let a standby look for new entries."""
+        if self.standby is not None:
+            self.standby.wake()
 
     def accept(self) -> list[str]:
         """Let the node's code take over in spite of the standby's failure, and return that failure."""
@@ -201,7 +181,7 @@ class Deployer:
         if standby is None or standby.stage is not Stage.FAILED:
             return []
         self._is_accepted, self._last_standby = True, None
-        self._replica.restorer.begin()
+        self._replica.rebuild()
         return [standby.problem.partition(". ")[0]]
 
     # -- what the replica may do
@@ -215,7 +195,7 @@ class Deployer:
     @property
     def _reported_standby(self) -> Standby | None:
         """The standby, also while a fetched snapshot interrupts it: the node's code has not changed meanwhile."""
-        return self.standby or (self._last_standby if self._queue.awaits_state else None)
+        return self.standby or (self._last_standby if self._last_standby and self._is_restoring else None)
 
     @property
     def is_in_force(self) -> bool:
@@ -274,10 +254,23 @@ class Deployer:
     def why_not_ready(self) -> str:
         """Why this replica keeps its node from being ready, or ""."""
         if self.standby is None:
-            return "" if self.marks.is_verified else "the node has yet to verify its state against the log"
+            return "the node has yet to verify its state against the log" if self.obstacle else ""
         if self.stage is Stage.FAILED:
             return "the node's code cannot take over the state: see `raftlog status`"
         return "" if self.is_serving_by_proxy else "the node prepares to switch to its new code"
+
+    @property
+    def obstacle(self) -> str | None:
+        """Why a deployment keeps this replica from answering calls, if it does."""
+        if self.standby is not None:
+            return self.problem or "its code is not in force yet"
+        is_unverified = Standing.UNVERIFIED in self._replica.standings
+        return "it has yet to verify its state against the log" if is_unverified else None
+
+    @property
+    def lacks_helper(self) -> bool:
+        """Whether the replica stands by, and nothing applies its entries."""
+        return self.standby is not None and bool(self.standby.why_no_state)
 
     @property
     def holds_commands(self) -> bool:
@@ -285,11 +278,7 @@ class Deployer:
 
         An entry that the leader has yet to apply may be a switch, after which its class no longer fits the commands.
         """
-        if self._codes is None:
-            return False
-        if self._state.holds_log or self.standby is not None or not self._applier.has_own_state:
-            return True
-        return self._is_settling or not self.marks.is_verified
+        return self._state.constraints.holds_log or not self._replica.may.lead or self._is_settling
 
     @property
     def _is_settling(self) -> bool:
@@ -298,8 +287,8 @@ class Deployer:
             return False
         deployment, applied = self.deployment, self._replica.applied
         if deployment is None or not (deployment.code.id or self._applier.code.id):
-            return self._queue.awaits_state and bool(self._applier.code.id)
-        if self._queue.awaits_state or self._state.log.term_at(applied + 1) not in (None, self._state.term):
+            return bool(self._applier.code.id) and self._is_restoring
+        if self._is_restoring or self._state.log.term_at(applied + 1) not in (None, self._state.term):
             return True
         self._settled_term = self._state.term
         return False
@@ -333,7 +322,7 @@ class Deployer:
     @property
     def status(self) -> CodeStatus | None:
         """The code in force and the node's own, for operators; None if the node names no code."""
-        if self._codes is None:
+        if not self._applier.checks_code:
             return None
         deployment = self.deployment
         return CodeStatus(
@@ -348,19 +337,18 @@ class Deployer:
 
     # -- inputs
 
-    def on_applied(self, entry: Entry, now: Micros) -> None:
+    def on_applied(self, entry: Entry) -> None:
         """Note an entry that the node's own class has applied."""
-        if self._codes is None:
-            return
-        self.marks.on_applied(entry, now)
+        if entry.kind is EntryKind.NO_OP:
+            self.marks.on_no_op(entry, has_caught_up=self._health.has_caught_up)
         if entry.kind is not EntryKind.COMMANDS:
             self._note_deployment()
 
     def _note_deployment(self) -> None:
         deployment, earlier = self._applier.deployment, self._announced
-        if deployment is None or self._codes is None or not self._applier.has_own_state:
+        if deployment is None or (earlier is not None and earlier.since == deployment.since):
             return
-        if earlier is None or earlier.since != deployment.since:
+        if self._replica.may.validate:
             self._announced = deployment
             self._replica.replay.on_code_named(deployment.code)
             self._context.start_background(self._codes.on_in_force(self._replica.group))
@@ -372,7 +360,7 @@ class Deployer:
 
     def receive(self, sender: NodeId, frame: CodeReport | CodeNotice) -> None:
         """Take a follower's report or the leader's notice."""
-        if self._codes is None or frame.term != self._state.term:
+        if frame.term != self._state.term:
             return
         now = self._context.clock.monotonic()
         if isinstance(frame, CodeReport):
@@ -388,20 +376,20 @@ class Deployer:
     def run(self, now: Micros) -> None:
         """Do whatever is due, in a full run of the replica."""
         state = self._state
-        if self._codes is None:
-            return
         self._has_known_leader |= self._raft.leader is not None
-        state.campaigns_undeferred = self.standby is not None and not self._has_known_leader
-        state.holds_version = self.is_unchecked or self.standby is not None or self._is_taking_over
-        if state.membership.versions.level < LOGS_CODE:
+        self._raft.constrain(
+            campaigns_undeferred=self.standby is not None and not self._has_known_leader,
+            holds_version=self._is_unchecked or self.standby is not None or self._is_taking_over,
+        )
+        if not self._logs_code:
             return
         if self.switching is not None and (not self._raft.leads or self.switching.term != state.term):
             self.switching.end()
             self.switching, self._reports, self._notified = None, {}, {}
-        if self.standby is None and not self._queue.awaits_state:
+        if self.standby is None and not self._is_restoring:
             self._last_standby = None  # the fetched snapshot was of the node's own code
             self._note_deployment()
-            self.marks.note_progress()
+            self.marks.note_progress(has_caught_up=self._health.has_caught_up)
         if self._raft.leads:
             self._notice = None
             crossing = self._lead(now)
@@ -411,56 +399,58 @@ class Deployer:
             deployment = standby.deployment
             is_behind = deployment is not None and self._applier.may_run(deployment.code)
             standby.crossing = crossing
-            standby.may_prepare = not (self._is_outdated or self.is_unchecked or is_behind)
+            standby.may_prepare = not (self._is_outdated or self._is_unchecked or is_behind)
             standby.wake()
             # A leader that stands by takes no snapshots.
-            if standby.why_no_state or self._notice is None or self._notice.is_served:
-                self._request_snapshot(standby.wanted_snapshot, crossing)
-            else:
-                state.fence.cancel_request()
-        elif (replay := self._replica.replay).mismatch is not None:
-            has_diverged = self.marks.is_cleared or state.fence.active
-            self._request_snapshot(
-                replay.snapshot_that_helps(self._leaders_deployment, has_diverged=has_diverged), None
-            )
+            if not (standby.why_no_state or self._notice is None or self._notice.is_served):
+                self._raft.cancel_snapshot_request()
+            elif index := standby.wanted_snapshot:
+                self._raft.request_snapshot(index, at_once=crossing is not None and crossing.has_snapshot)
+        else:
+            self._replica.request_repair(None if self._notice is None else self._notice.deployment)
         self._prepare_switch(crossing)
 
+    def set_unchecked(self, is_unchecked: bool) -> None:
+        """Say whether the node's changed class has yet to pass its comparison with the old class."""
+        self._is_unchecked = is_unchecked
+        if is_unchecked:  # a heartbeat may come before the next run
+            self._raft.constrain(holds_version=True)
+
     @property
-    def _leaders_deployment(self) -> Deployment | None:
-        return None if self._notice is None else self._notice.deployment
+    def _logs_code(self) -> bool:
+        return self._applier.checks_code and self._state.membership.versions.level >= LOGS_CODE
+
+    @property
+    def _is_restoring(self) -> bool:
+        return Standing.RESTORING in self._replica.standings
 
     @property
     def _is_taking_over(self) -> bool:
-        return bool(self._applier.code.id) and (self._queue.awaits_state or not self._applier.has_own_state)
-
-    def _request_snapshot(self, index: int, crossing: Crossing | None) -> None:
-        fence = self._state.fence
-        # The caller has yet to see a snapshot that has just arrived. A second copy would interrupt the crossing.
-        if self._raft.leads or not index or self._state.outbox.install is not None:
-            return
-        if fence.min_snapshot_index != index or (crossing is not None and crossing.has_snapshot):
-            fence.ask_at = min(fence.ask_at, self._state.now)
-        fence.min_snapshot_index, fence.restored_at = index, min(fence.restored_at, index - 1)
+        return bool(
+            self._applier.code.id and self._replica.standings & {Standing.RESTORING, Standing.TAKING_OVER}
+        )
 
     def _prepare_switch(self, crossing: Crossing | None) -> None:
         """Have this node begin its term with the switch, should it be elected after crossing."""
-        state, standby = self._state, self.standby
+        standby = self.standby
         if crossing is not None and standby is not None and standby.crossed == crossing.at:
-            state.prepared_switch = crossing.at, self._switch_to(crossing.code, crossing)
+            self._raft.constrain(prepared_switch=(crossing.at, self._switch_to(crossing.code, crossing)))
             self._is_prepared = True
         elif self._is_prepared and self._raft.leader is not None:
-            state.prepared_switch, self._is_prepared = None, False
+            self._raft.constrain(prepared_switch=None)
+            self._is_prepared = False
 
     def _own_report(self) -> CodeReport:
         state, standby, deployment = self._state, self._reported_standby, self.deployment
         if standby is None:
-            is_usable = self._queue.can_serve and not state.fence.needs_replacement
+            may = self._replica.may
+            is_usable = may.inspect and not self._replica.is_to_be_replaced
             return CodeReport(
                 state.group,
                 state.term,
                 code=self._applier.code if deployment is None and is_usable else None,
-                has_state=not self._queue.stopped,
-                stage=Stage.FAILED if self._queue.stopped else Stage.RUNS,
+                has_state=may.apply,
+                stage=Stage.RUNS if may.apply else Stage.FAILED,
                 is_verified=not self.marks.wants_record,
                 marked=self.marks.own,
             )
@@ -484,7 +474,6 @@ class Deployer:
         That is so for the nodes that a log begins with, and for the second node of a cluster. But a node that waits
         for a deployment of this class in another group knows better.
         """
-        assert self._codes is not None, "a standby has the port"
         deployment = self.deployment
         if self._codes.hosts_differ:
             return True
@@ -492,7 +481,7 @@ class Deployer:
             return False
         is_second = len(set(self._state.membership.voters) - {self._state.node}) == 1
         return (
-            (self._is_founder or is_second)
+            (self.marks.is_founder or is_second)
             and self._switches_in_history <= len(self._state.membership.ids)
             and not self._context.awaits_deployment(self._applier.code)
         )
@@ -527,7 +516,7 @@ class Deployer:
     def _lead(self, now: Micros) -> Crossing | None:
         state, standby = self._state, self.standby
         if self.switching is None:
-            self.switching = Switching(self._replica, self.marks, self._switch_to, self._on_event)
+            self.switching = Switching(self._replica, self._switch_to, self._on_event)
         switching, timeout = self.switching, state.settings.election_timeout
         self._reports = {
             node: (report, at)
@@ -538,11 +527,13 @@ class Deployer:
         }
         reports = {node: report for node, (report, _) in self._reports.items()}
         reports[state.node] = self._own_report()
-        state.promotable_standbys = self._promotable_standbys(reports) if len(reports) > 1 else frozenset()
+        self._raft.constrain(
+            promotable_standbys=self._promotable_standbys(reports) if len(reports) > 1 else frozenset()
+        )
         # The leader decides only once it knows the code in force at the end of its log.
         applied = self._replica.applied if standby is None else standby.known_to
         is_current = state.log.term_at(applied) == state.term and applied >= switching.switch_index
-        if switching.crossing is not None or (is_current and not self._queue.awaits_state):
+        if switching.crossing is not None or (is_current and not self._is_restoring):
             if state.committed >= switching.switch_index and (standby is None or self.deployment is not None):
                 switching.run(self.deployment, reports, now)
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
@@ -588,7 +579,7 @@ class Deployer:
         is_due = now >= self._notify_at
         if is_due:
             self._notify_at = now + state.settings.election_timeout // _REPEATS_PER_TIMEOUT
-            if state.group == META_GROUP and not (self.standby and self.standby.why_no_state):
+            if state.group == META_GROUP and not self.lacks_helper:
                 self._listed = self._replica.applied, self._applier.group_list.changes
         waiting = [
             node for node, each in reports.items() if each.stage is not Stage.RUNS and node != state.node

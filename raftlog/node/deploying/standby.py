@@ -28,9 +28,9 @@ from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.node.codes import Codes, Helper, LocalHelper
-from raftlog.node.deploying.parts import ReplicaParts
+from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
+from raftlog.node.state.replica_state import ReplicaState
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
@@ -87,8 +87,7 @@ class Standby:
 
     def __init__(
         self,
-        replica: ReplicaParts,
-        codes: Codes,
+        replica: ReplicaState,
         on_event: OnEvent,
         on_own_turn: Callable[[Manifest, RestoredState | None], None],
         *,
@@ -100,7 +99,7 @@ class Standby:
         self._queue = replica.apply_queue
         self._state = replica.raft.state
         self._applier = replica.applier
-        self._codes = codes
+        self._codes = replica.context.codes
         self._on_event = on_event
         self._on_own_turn = on_own_turn
         self._is_accepted = is_accepted
@@ -180,7 +179,7 @@ class Standby:
         The log has a switch to other code at `own_turn_after`, so the node's class must not take over before that.
         """
         self._base, self._own_turn_after, attempts = base, own_turn_after, 0
-        self._queue.stand_by(self._base_index)
+        self._replica.stand_by(self._base_index)
         while True:
             try:
                 if code is None:
@@ -199,7 +198,7 @@ class Standby:
                     await asyncio.sleep(_RETRY_SECONDS)
             except _STORAGE_ERRORS as error:
                 if isinstance(error, LogDamaged) and self._base is not None:
-                    self._replica.restorer.replace_damaged(self._base, error)
+                    self._replica.rebuild(damaged=(self._base, error))
                     return
                 self._failure = f"it cannot prepare for its new code, and tries again: {error}"
                 self._on_event(self._failure, WARNING)
@@ -281,7 +280,7 @@ class Standby:
         except BaseException:
             helper.close()
             raise
-        self._queue.stand_by(self._base_index)
+        self._replica.stand_by(self._base_index)
         is_unchecked = code is None and self._is_accepted
         return _Replay(
             helper,
@@ -316,7 +315,7 @@ class Standby:
             replay.meta = SnapshotMeta(entry.id, self._state.membership_at(entry.index), entry.log_time)
             replay.digest = replayed.digest
             self._queue.publish(entry.index, replayed.emitted, replayed.emitted_size)
-            self._replica.on_followed(entry, replayed.digest)
+            self._replica.report_applied(entry, replayed.digest, self._now)
         self.learn(progress.deployment)
         if progress.groups is not None:
             self._applier.adopt_group_list(progress.groups)

@@ -18,8 +18,7 @@ from raftlog.core.deployment import (
 from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.quorum import Quorum
 from raftlog.core.ready import Proposed, TransferBegun
-from raftlog.node.deploying.parts import ReplicaParts
-from raftlog.node.state.marks import Marks
+from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
 MIN_CROSSING_TIME: Final[Micros] = 10_000_000
@@ -79,15 +78,14 @@ class Switching:
 
     def __init__(
         self,
-        replica: ReplicaParts,
-        marks: Marks,
+        replica: ReplicaState,
         encode_switch: Callable[[Code, Crossing | None], bytes],
         on_event: OnEvent,
     ) -> None:
         self._replica = replica
         self._raft = replica.raft
         self._state = replica.raft.state
-        self._marks = marks
+        self._marks = replica.marks
         self._encode_switch = encode_switch
         self._on_event = on_event
         self.term = self._state.term
@@ -129,7 +127,8 @@ class Switching:
 
     def end(self) -> None:
         """Let the log go on."""
-        self.crossing, self._state.holds_log = None, False
+        self.crossing = None
+        self._raft.constrain(holds_log=False)
 
     def append_switch(self, code: Code, now: Micros) -> None:
         """Append a switch. Without a crossing, the leader's own class must be able to run the code before and after."""
@@ -211,7 +210,8 @@ class Switching:
             return
         if self._state.membership.joint or (at := self._marks.append_mark(now)) is None:
             return
-        self.crossing, self._state.holds_log = Crossing(at, candidate.code, is_orphaned=is_orphaned), True
+        self.crossing = Crossing(at, candidate.code, is_orphaned=is_orphaned)
+        self._raft.constrain(holds_log=True)
         self._candidates, self._is_handing_over = candidate.voters, False
         longest = max(reports[node].crossing_time for node in candidate.voters)
         self._deadline = now + MIN_CROSSING_TIME + (3 * longest << min(self._timeouts, _MAX_DOUBLINGS))

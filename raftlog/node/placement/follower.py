@@ -42,7 +42,7 @@ class PlacementFollower(MembershipFollower):
         if self._is_unplaced:
             return
         raft = self._replica.raft
-        raft.state.cut_off = self._is_cut_off()
+        raft.constrain(cut_off=self._is_cut_off())
         if not raft.leads or now < self._next_request:
             return
         # With a hanging disk this node learns of no move, and the leader of an idle group has no write that fails.
@@ -51,7 +51,7 @@ class PlacementFollower(MembershipFollower):
         elif not self._confirming and (placement := self._reached_placement()) is not None:
             self._confirming = True
             on_read = partial(self._on_confirmed, placement, self._replica.raft.leadership)
-            self._replica.read(Level.LINEARIZABLE, on_read)
+            self._replica.reads.read(Level.LINEARIZABLE, on_read)
         else:
             return
         # Either request may be rejected at once, and with a full disk every run calls this method again.

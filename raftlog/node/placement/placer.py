@@ -168,7 +168,7 @@ class Placer:
         )
         connected = {self._raft.state.node, *self._transport.connected}
         # A node that cannot apply group 0 would never learn of a new replica.
-        is_stuck = self._raft.state.unsupported_reason or self._replicas[META_GROUP].apply_queue.stopped
+        is_stuck = self._raft.state.unsupported_reason or not self._replicas[META_GROUP].state.may.apply
         return NodeReport(
             zone=self._zone,
             list_changes=stored.changes,

@@ -1,4 +1,4 @@
-"""Records what applying produces, and checks after a restart that the replay produces the same.
+"""Compares a replay with what applying has produced before.
 
 - `expected_results`: compares a replay with the records, and describes the first difference.
 """

@@ -1,4 +1,4 @@
-"""Takes, transfers and restores a node's snapshots.
+"""Takes and transfers a node's snapshots.
 
 - `retention`, `schedule`: when to take a snapshot and compact the log.
 - `builders`: the two ways to take a snapshot, by capture and by replay.

@@ -40,16 +40,13 @@ class EventFetcher:
         self._on_event = on_event
         self._failures = 0
 
-    async def fetch(self, source: NodeId, last: Index, *, always: bool = False) -> None:
-        """Durably store the events up to entry `last`, as far as peers have them, if the group is placed or `always`.
+    async def fetch(self, source: NodeId, last: Index) -> None:
+        """Durably store the events up to entry `last`, as far as peers have them.
 
         Raises:
             PeerUnreachable: the source did not respond. The next call continues the copy, from any source.
         """
         state, placement = self._raft.state, self._context.wal.listed.placement_of(self._group)
-        # A fenced replica deletes all its events when it installs the snapshot.
-        if (placement is None and not always) or state.fence.active:
-            return
         holders = state.membership.ids if placement is None else [holder.node for holder in placement.holders]
         others = [node for node in holders if node not in (source, state.node)]
         try:

@@ -125,11 +125,13 @@ class SnapshotSchedule:
         events: EventStream | None = None,
         *,
         confirmed: Callable[[], Coroutine[object, object, bool]],
+        is_wrong: Callable[[], bool],
     ) -> None:
         """`confirmed` waits until a quorum has confirmed a state that may have diverged; False on a timeout."""
         self._context = context
         self._events = events
         self._confirmed = confirmed
+        self._is_wrong = is_wrong
         self._group = group
         self._raft = raft
         self._retention = retention
@@ -574,7 +576,7 @@ class SnapshotSchedule:
             if self._aborted or last_entry.index > self._raft.state.applied:
                 # The state is being replaced. Only a wrong state leaves evidence for the operator.
                 snapshots = self._context.wal.snapshots
-                await (snapshots.quarantine if self._raft.state.fence.reason else snapshots.drop)(manifest)
+                await (snapshots.quarantine if self._is_wrong() else snapshots.drop)(manifest)
                 return
             if self._writing_checkpoint:
                 self._context.wal.snapshots.record_sent(manifest, self._context.clock.monotonic())

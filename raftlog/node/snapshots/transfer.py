@@ -58,7 +58,7 @@ class SnapshotFetcher:
         events: EventStream | None = None,
         needs_events: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`needs_events` returns whether to copy a peer's events although the group is not placed."""
+        """`needs_events` returns whether to copy a peer's events with its snapshot."""
         self._needs_events = needs_events
         self._context = context
         self._node = node
@@ -169,8 +169,8 @@ class SnapshotFetcher:
         receiver, self._source = await self._receiver_for(manifest), peer
         try:
             await self._parts.receive(receiver, peer, fetch)
-            if self._events is not None:
-                await self._events.fetch(peer, manifest.meta.last.index, always=self._needs_events())
+            if self._events is not None and self._needs_events():
+                await self._events.fetch(peer, manifest.meta.last.index)
         except PeerUnreachable:
             return None
         except SnapshotNotFound:

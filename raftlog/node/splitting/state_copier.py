@@ -97,8 +97,9 @@ class StateCopier:
         for _ in range(_MAX_POLLS):
             if (
                 self._is_wanted()
-                and replica.apply_queue.can_capture
-                and not (replica.has_ended or replica.query_refusal() or replica.quarantine)
+                and replica.state.can_capture
+                and replica.state.may.vouch
+                and not replica.has_ended
                 and not (for_fork and replica.context.runs_state_machine_code)
             ):
                 return True

@@ -2,7 +2,7 @@
 
 - `standing`: the standings of a state, and the table of what each allows. Start here.
 - `replica_state`: the owner, which derives the standing from the components below.
-- `apply_queue`: applies entries in time slices.
+- `log_feeder`, `apply_queue`: read committed entries, and apply them in time slices.
 - `restorer`: rebuilds the state from a snapshot.
 - `quarantine`: withholds results that may differ from those of other replicas.
 - `replay_check`, `state_recorder`: record results and digests, and halt a replay that differs.

@@ -1,6 +1,6 @@
 """`ApplyQueue`: applies committed entries to the state machine in time slices of a few milliseconds.
 
-`LogFeeder` adds entries, and `Replica` calls `ApplyQueue.step`. If a command runs out of resources, the queue
+`LogFeeder` adds entries, and `ReplicaState` calls `ApplyQueue.step`. If a command runs out of resources, the queue
 discards the state and later rebuilds it from the log. `CommandReports` logs slow and failed commands.
 """
 
@@ -109,7 +109,7 @@ class ApplyQueue:
     Invariants:
     - `target_index` never decreases.
     - Entries are applied in order, each once per state.
-    - A state with a half-applied command, or older than a state served before, is not served (`can_serve`).
+    - A state with a half-applied command, or older than a state served before, is not served (`Standing`).
     - While a slice is `running`, nothing else touches the state. That includes a discarded slice, so installing a
       new state must `wait_until_idle`.
     """
@@ -341,27 +341,17 @@ class ApplyQueue:
             yield Condition(Notice.COSTLY_CACHE, warning)
 
     @property
-    def can_serve(self) -> bool:
-        """Whether the state is intact and no older than any served before, so that queries may see it.
-
-        Queries must also wait until nothing is `running`.
-        """
-        is_own = self._awaited is None and self._followed is None and self.applier.has_own_state
-        return is_own and not self.stopped and self.applied >= self.max_applied
-
-    @property
     def has_stopped_intact(self) -> bool:
         """Whether the disk has stopped applying, and the user's state is exactly that after the entry `applied`."""
         stop = self._stop
-        if stop is None or stop is not self.applier.stopped or stop.ordinal or self._halt_reason:
+        if stop is None or stop is not self.applier.stopped or stop.ordinal:
             return False
-        is_newest = self._awaited is None and self._followed is None and self.applied >= self.max_applied
-        return is_newest and isinstance(stop.cause, LocalFailure) and stop.cause.is_rolled_back
+        return isinstance(stop.cause, LocalFailure) and stop.cause.is_rolled_back
 
     @property
-    def can_capture(self) -> bool:
+    def is_between_entries(self) -> bool:
         """Whether no entry is half applied, so that the state may be captured."""
-        return self.can_serve and self._slice is None and not self.running and self._current_entry is None
+        return not self.running and self._current_entry is None
 
     def close(self) -> None:
         """Interrupt the running command or query, and answer all pending queries with an error."""

@@ -1,10 +1,10 @@
 """`Marks`: puts digests of the state into the log, and decides when a replica has verified its own replay.
 
-A node's own records (`raftlog.node.results`) cannot help a node that starts empty, or a restore. So the leader appends
+A node's own records (`ReplayCheck`) cannot help a node that starts empty, or a restore. So the leader appends
 a mark now and then, and afterwards a record of the digests on which the replicas agree. `Applier` checks each record.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -14,14 +14,19 @@ import msgspec
 from raftlog.core.deployment import MARK, CodeReport, Marked, Record, Surroundings, encode_record, record_in
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros, NodeId
+from raftlog.core.persistent_state import Recovered
+from raftlog.core.raft import Raft
 from raftlog.core.ready import Proposed
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.node.deploying.parts import ReplicaParts
+from raftlog.node.context import GroupContext
 from raftlog.node.digest_budget import digest_cost
 from raftlog.node.fork import ForkFailed
+from raftlog.node.snapshots.schedule import SnapshotSchedule
+from raftlog.node.state.apply_queue import Applied, ApplyQueue
+from raftlog.node.state.replay_check import ReplayCheck
 from raftlog.node.state.state_recorder import SMALL_STATE
 
 MARK_INTERVAL: Final[Micros] = 60_000_000
@@ -43,13 +48,26 @@ class Marks:
     where it caught up.
     """
 
-    def __init__(self, replica: ReplicaParts, surroundings: Surroundings, *, is_newcomer: bool) -> None:
-        self._replica = replica
-        self._context = replica.context
-        self._applier = replica.applier
-        self._state = replica.raft.state
-        self._surroundings = surroundings
-        self._is_newcomer = is_newcomer
+    def __init__(
+        self,
+        context: GroupContext,
+        raft: Raft,
+        queue: ApplyQueue,
+        replay: ReplayCheck,
+        schedule: SnapshotSchedule,
+        recovered: Recovered,
+    ) -> None:
+        self._context = context
+        self._raft, self._state = raft, raft.state
+        self._queue, self._applier = queue, queue.applier
+        self._replay = replay
+        self._schedule = schedule
+        self.surroundings: Surroundings = tuple(
+            sorted(context.surroundings(self._applier.class_versions.newest).items())
+        )
+        first = recovered.base.membership
+        self.is_founder = first.index == 0 and first.membership.member(raft.state.node) is not None
+        self._is_newcomer = not recovered.last and not self.is_founder
         self._replay_cost: Micros = 0
         self._digested_at: Index = 0
         """The last mark for whose digest applying has waited."""
@@ -58,7 +76,7 @@ class Marks:
         self._checked_to: Index = 0
         """The last mark whose record this replica has passed."""
         self._caught_up_at: Index | None = None
-        self.is_cleared = False
+        self.is_cleared = not self._applier.checks_code
         """Whether the replica has caught up, and its replay so far is known to be right."""
         self.own: Marked | None = None
         """This replica's digests at a mark of the current term that has no record yet."""
@@ -85,33 +103,37 @@ class Marks:
     @property
     def _is_in_doubt(self) -> bool:
         deployment = self._applier.deployment
-        is_elsewhere = deployment is not None and deployment.surroundings != self._surroundings
+        is_elsewhere = deployment is not None and deployment.surroundings != self.surroundings
         return not self.is_cleared and (self._is_newcomer or is_elsewhere)
 
     @property
     def wants_record(self) -> bool:
         return self._caught_up_at is not None and not self.is_verified
 
-    def note_progress(self) -> None:
+    def note_progress(self, *, has_caught_up: bool) -> None:
         """End the doubt about a replica that has caught up, once it is verified."""
-        if not self.is_cleared and self._replica.health.has_caught_up:
-            self._caught_up_at = self._caught_up_at or self._replica.applied
+        if not self.is_cleared and has_caught_up:
+            self._caught_up_at = self._caught_up_at or self._queue.applied
             self.is_cleared = self.is_verified
 
     def on_replaced(self) -> None:
         """Start afresh, because a snapshot replaces the state."""
         self.own, self._last_command, self._checked_to, self._caught_up_at = None, 0, 0, None
 
-    def on_applied(self, entry: Entry, now: Micros) -> None:
-        """Note an entry that the node's own class has applied. A no-op ends its time slice."""
-        if entry.kind is EntryKind.COMMANDS:
-            if entry.index > self._replica.replay.verify_to:
-                self._last_command = entry.index
-            self._changed_at = self._changed_at or now
-        elif entry.kind is EntryKind.NO_OP and entry.payload == MARK:
+    def note_commands(self, entries: Sequence[Applied], now: Micros) -> None:
+        """Note the commands of a time slice, before anything uses the state that they have left."""
+        for applied in entries:
+            if applied.entry.kind is EntryKind.COMMANDS:
+                if applied.entry.index > self._replay.verify_to:
+                    self._last_command = applied.entry.index
+                self._changed_at = self._changed_at or now
+
+    def on_no_op(self, entry: Entry, *, has_caught_up: bool) -> None:
+        """Note a no-op that the node's own class has applied. A no-op ends its time slice."""
+        if entry.payload == MARK:
             self._changed_at = self.own = None
             if entry.term == self._state.term:
-                self._digest_own_state()
+                self._digest_own_state(has_caught_up=has_caught_up)
         elif (record := record_in(entry)) is not None:
             self.own, own = None, self._applier.marked
             if (logged := record.marked) is not None and own is not None and own.index == logged.index:
@@ -121,7 +143,7 @@ class Marks:
 
     def _digests_at_once(self, index: Index) -> bool:
         """Decide, on the state machine's thread, whether applying waits for the digest of a mark."""
-        if self._replica.replay.queries_write or index <= self._applier.checks_digests_after:
+        if self._replay.queries_write or index <= self._applier.checks_digests_after:
             self._digested_at = index  # there is nothing to compare
             return False
         if self._caught_up_at is not None:
@@ -132,14 +154,14 @@ class Marks:
         self._digested_at = index if is_digested else self._digested_at
         return is_digested
 
-    def _digest_own_state(self) -> None:
+    def _digest_own_state(self, *, has_caught_up: bool) -> None:
         applier, marked = self._applier, self._applier.marked
         assert marked is not None, "a mark was applied"
         is_users = applier.deployment is not None and bool(applier.deployment.code.id)
-        if marked.index == self._digested_at or self._replica.replay.queries_write or not is_users:
+        if marked.index == self._digested_at or self._replay.queries_write or not is_users:
             self._set_own(marked)
             return
-        if not self._replica.health.has_caught_up:
+        if not has_caught_up:
             return  # nobody waits for the digest of an old mark
         machine, forker = applier.machine, self._context.copies
         digesting: Awaitable[bytes] | None = None
@@ -148,7 +170,9 @@ class Marks:
                 forker is not None and forker.is_available and not self._context.runs_state_machine_code
             )
             if forker is not None and can_fork and not isinstance(machine, KeepsFiles):
-                digesting = forker.begin(lambda: _encode(self._capture()()), urgent=self._state.holds_log)
+                digesting = forker.begin(
+                    lambda: _encode(self._capture()()), urgent=self._state.constraints.holds_log
+                )
             else:
                 compute = self._capture()
                 digesting = self._context.offload.run(lambda: _encode(compute()))
@@ -174,13 +198,13 @@ class Marks:
     def _size(self) -> int:
         """An estimate of the state's bytes."""
         newest = self._context.wal.snapshots.newest(self._applier.group)
-        return (0 if newest is None else newest.size) + self._replica.snapshot_schedule.bytes_since_snapshot
+        return (0 if newest is None else newest.size) + self._schedule.bytes_since_snapshot
 
     # -- on the leader
 
     def append_mark(self, now: Micros) -> EntryId | None:
         """Append a mark, and return its id; None if the leader is handing over."""
-        if not isinstance(outcome := self._replica.raft.propose_no_op(MARK, now), Proposed):
+        if not isinstance(outcome := self._raft.propose_no_op(MARK, now), Proposed):
             return None
         self.pending, self._deadline = outcome.id, now + _TIMEOUT + 4 * digest_cost(self._size)
         return outcome.id
@@ -189,8 +213,8 @@ class Marks:
         """Append a mark or a record if one is due. `reports` includes this node's own."""
         if self.pending is not None and self.pending.term == self._state.term:
             if (marked := self._agreed(self.pending.index, reports, now)) is not None:
-                record = encode_record(Record(marked, self._surroundings))
-                if isinstance(self._replica.raft.propose_no_op(record, now), Proposed):
+                record = encode_record(Record(marked, self.surroundings))
+                if isinstance(self._raft.propose_no_op(record, now), Proposed):
                     self.pending = None
             else:
                 self._context.schedule_full_run_at(self._deadline, now)
@@ -220,7 +244,7 @@ class Marks:
             return Marked(index) if now >= self._deadline else None
         if self._state.membership.quorum.agrees(lambda node: found.get(node) == own):
             return own
-        silent = {peer.id for peer in self._replica.raft.role.peers if peer.silent}
+        silent = {peer.id for peer in self._raft.role.peers if peer.silent}
         awaited = (node for node in self._state.membership.voters if node not in found and node not in silent)
         if now < self._deadline and any(node not in reports or reports[node].has_state for node in awaited):
             return None

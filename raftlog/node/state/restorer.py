@@ -10,12 +10,14 @@ from raftlog.core.deployment import Code, Deployment
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.atomic_access import remove_tables
+from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
 from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import ApplyQueue
+from raftlog.node.state.marks import Marks
 from raftlog.storage import DiskError
 from raftlog.storage.snapshots import Manifest, SnapshotDamaged
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
@@ -35,6 +37,8 @@ class StandbyControl(Protocol):
     ) -> None: ...
 
     def stop_standing_by(self) -> None: ...
+
+    def on_superseded(self, deployment: Deployment, refusal: OtherCode, base: Manifest | None) -> None: ...
 
     def on_snapshot_read(self, deployment: Deployment | None) -> None: ...
 
@@ -63,6 +67,8 @@ class StateRestorer:
     Invariants: only the latest attempt replaces the state; no state is served until then.
     """
 
+    deployer: StandbyControl
+
     def __init__(
         self,
         context: GroupContext,
@@ -70,7 +76,7 @@ class StateRestorer:
         raft: Raft,
         apply_queue: ApplyQueue,
         snapshot_schedule: SnapshotSchedule,
-        deployer: StandbyControl,
+        marks: Marks,
         on_event: OnEvent,
     ) -> None:
         self._context = context
@@ -79,7 +85,7 @@ class StateRestorer:
         self._apply_queue = apply_queue
         self._snapshot_schedule = snapshot_schedule
         self._on_event = on_event
-        self._deployer = deployer
+        self._marks = marks
         self._attempt = 0
 
     def begin(self) -> None:
@@ -92,9 +98,10 @@ class StateRestorer:
             self._wait_for(manifest)
             self._context.start_background(self._restore(manifest, self._attempt))
             return
-        self._deployer.stop_standing_by()
-        if self._raft.state.log.first == 1 and (code := self._deployer.foreign_code(None)) is not None:
-            self._deployer.stand_by(None, code)
+        self.deployer.stop_standing_by()
+        self._marks.on_replaced()
+        if self._raft.state.log.first == 1 and (code := self.deployer.foreign_code(None)) is not None:
+            self.deployer.stand_by(None, code)
         elif self._raft.state.log.first == 1:
             self._apply_queue.restart_from_empty()
         else:
@@ -133,7 +140,8 @@ class StateRestorer:
         self._context.start_background(self._use_another_snapshot(manifest, self._attempt))
 
     def _wait_for(self, manifest: Manifest) -> None:
-        self._deployer.stop_standing_by()
+        self.deployer.stop_standing_by()
+        self._marks.on_replaced()
         self._apply_queue.await_state(manifest.meta.last.index)
 
     async def _install(self, manifest: Manifest, attempt: int) -> None:
@@ -187,8 +195,8 @@ class StateRestorer:
             )
         except _OfOtherCode as other:
             if attempt == self._attempt:
-                self._deployer.on_snapshot_read(other.deployment)
-                self._deployer.stand_by(manifest, other.code, other.deployment)
+                self.deployer.on_snapshot_read(other.deployment)
+                self.deployer.stand_by(manifest, other.code, other.deployment)
                 await self._snapshot_schedule.compact()
             return
         except SnapshotDamaged as damage:
@@ -205,7 +213,7 @@ class StateRestorer:
             and attempt == self._attempt
             and self._apply_queue.install_state(last_entry.index, rebuilt)
         ):
-            self._deployer.on_snapshot_read(rebuilt.deployment)
+            self.deployer.on_snapshot_read(rebuilt.deployment)
             if rebuilt.missing:
                 self._on_event(
                     f"the snapshot at {last_entry} does not hold {', '.join(rebuilt.missing)} "
@@ -223,7 +231,7 @@ class StateRestorer:
         self._context.schedule_full_run()
 
     def _check_code(self, head: SnapshotHead) -> None:
-        if (code := self._deployer.foreign_code(head.deployment)) is not None:
+        if (code := self.deployer.foreign_code(head.deployment)) is not None:
             raise _OfOtherCode(code, head.deployment)
 
     async def _check_shared(self, manifest: Manifest, attempt: int) -> None:

@@ -52,7 +52,7 @@ class StateRecorder:
         is_trusted: Callable[[], bool],
         on_event: OnEvent,
     ) -> None:
-        """`is_trusted` returns whether the state is neither fenced nor waiting for a quorum's confirmation."""
+        """`is_trusted` returns whether the state may be captured now, and is not in doubt."""
         self._context = context
         self._group = group
         self._budget = context.digest_budget
@@ -120,7 +120,7 @@ class StateRecorder:
 
     @property
     def _can_record(self) -> bool:
-        return self._check.records_states and self._queue.can_capture and self._is_trusted()
+        return self._check.records_states and self._is_trusted()
 
     def _record_if_cheap(self, now: Micros) -> None:
         if (

@@ -354,7 +354,7 @@ class OwnNode:
             batch = await self._placed.events(start, wait, kinds)
         elif (
             node is None
-            or node.is_fenced_or_gone(self._group)
+            or not node.serves_events(self._group)
             or (stream := node.events(self._group)) is None
         ):
             raise CallFailed("events", Refusal("this node has no events of the state machine"))

@@ -451,7 +451,7 @@ class _EventSource:
     def redirection(self) -> ShardEvents | None:
         """Return a refusal if the subscriber should switch to another node, or None."""
         node, group, now = self._node, self.group, self._stream.time()
-        if node.is_fenced_or_gone(group):
+        if not node.serves_events(group):
             reason = "this node's copy of the state machine cannot be trusted, or was removed"
             return self._refuse(reason, elsewhere=True)
         if node.stands_by(group):

@@ -160,7 +160,7 @@ class ReplicaTrial:
         if (shadow := self._shadow) is not None:
             self._checked_to = shadow.whole.applied.index
             self._record.seen = tuple(sorted(shadow.coverage.seen.union(self._record.seen)))
-            if shadow.is_outdated or self.replica.is_standby:
+            if shadow.is_outdated or not self.replica.state.may.take_calls:
                 self._shadow = None
         if self._shadow is None or self.replica.call_samples.watcher is not self:
             self._drop_copies()
@@ -196,7 +196,7 @@ class ReplicaTrial:
 
     async def _copy_state(self) -> None:
         replica, began = self.replica, self._clock.monotonic()
-        if replica.serving and not replica.is_standby:
+        if replica.serving and replica.state.may.take_calls:
             self._require_memory(3)  # the third is needed while the state is divided
             copier = self._copier
             workspace = self._workspace = copier.open_workspace(self._class)

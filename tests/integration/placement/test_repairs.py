@@ -81,7 +81,7 @@ async def stop_applier(world, host, group):
 
 async def fence_for_good(world, host, group):
     replica = host.node.replica(group)
-    replica._fetcher.begin = lambda fetch: None
+    replica.state.fetcher.begin = lambda fetch: None
     fence_state(replica.raft.state, replica.applied, replica.applied)
 
 

@@ -117,7 +117,7 @@ def test_a_digest_without_a_fork_is_retried(monkeypatch, is_available):
         await until_skipped(node, "state_digest")
         forker.is_available, forker.fails = True, False
         await until_skipped(node)
-        assert replica.replay.last_state[0] == replica.applied
+        assert replica.state.replay.last_state[0] == replica.applied
 
     run_cluster(scenario, nodes=1)
 
@@ -138,7 +138,7 @@ async def test_the_checksum_of_a_snapshot_file_is_retried(world):
     node, replica = await only_replica(world)
     manifest = await take_snapshot(world, node)
     check = node.wal.snapshots.check = AsyncMock(side_effect=DiskError("I/O error"))
-    checking = asyncio.create_task(replica.restorer._check_part(manifest, 1))
+    checking = asyncio.create_task(replica.state._restorer._check_part(manifest, 1))
     await until_skipped(node, "snapshot_files")
     check.side_effect = None
     await checking

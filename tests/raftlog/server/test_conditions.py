@@ -10,7 +10,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.node.conditions import Condition, Notice, Problem, impairments
 from raftlog.server.http.metrics import ServerMetrics, families
 from raftlog.server.status import status_reply
-from tests.raftlog.node.results.support import Till, restart, run
+from tests.raftlog.node.state.support import Till, restart, run
 from tests.support.cluster import cluster_test, node_of, wait_for_leader
 from tests.support.polling import until
 

@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import Client
 from raftlog.machine.state_machine import GROUPS
-from raftlog.node import Node
+from raftlog.node.client_requests import ClientRequests
 from raftlog.transport.client.consistency import Level
 from statemachines.kv import KeyValue
 from tests.raftlog.server.unary_calls import call
@@ -18,16 +18,18 @@ from tests.support.servers import HERE, member
 @pytest.mark.medium
 @pytest.mark.real
 async def test_queries_without_a_level_are_linearizable(tmp_path, monkeypatch):
-    levels, read, query = [], Node.read, Node.query
+    levels, read, query = [], ClientRequests.read, ClientRequests.query
 
     def without_lookups(node, group, machine, *arguments):
         if machine == GROUPS:  # which machines there are, any node may say
             levels.pop()
         return query(node, group, machine, *arguments)
 
-    monkeypatch.setattr(Node, "query", without_lookups)
+    monkeypatch.setattr(ClientRequests, "query", without_lookups)
     monkeypatch.setattr(
-        Node, "read", lambda node, group, level, done: (levels.append(level), read(node, group, level, done))
+        ClientRequests,
+        "read",
+        lambda node, group, level, done: (levels.append(level), read(node, group, level, done)),
     )
     async with member(tmp_path, KeyValue, http=HERE) as server:
         address = server.advertised

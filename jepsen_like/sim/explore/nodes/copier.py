@@ -153,14 +153,13 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(Raft, "_installing leadership leads", state=_PART, role=_PART, _writes=_DEQUE),
         CopyPlan(
             State,
-            "_unwritten_base _was_member _written announced applied applying calls chosen_leader committed cut_off"
+            "_unwritten_base _was_member _written announced applied applying calls chosen_leader committed constraints"
             " digest fetching"
             " floor group hole impaired installing unsupported_reason leaving serving log_time may_lead "
             "node now origin removed restoring settings"
-            " skipped_digest_index skipped_entries slot snapshot state_digest synced term versions "
+            " skipped_digest_index slot snapshot state_digest synced term versions "
             "promised_until hurries_until "
-            "vote votes_refused_until wall wall_at disputed holds_level holds_version unreproduced "
-            "holds_log prepared_switch campaigns_undeferred promotable_standbys",
+            "vote votes_refused_until wall wall_at disputed",
             clocks=_PART,
             disk=_PART,
             digests=_PART,

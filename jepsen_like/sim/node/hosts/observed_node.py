@@ -34,8 +34,8 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
-from raftlog.node.deploying.deployer import STANDBY_ORIGIN
 from raftlog.node.log_writer import DurabilityListener, LogWriter
+from raftlog.node.state.replica_state import STANDBY_ORIGIN
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
 _FORWARDS = {Forward: "forward", ForwardReply: "forward-answer"}
@@ -77,6 +77,7 @@ class ObservedNode(Node):
         )
         self._heartbeats.receive = partial(self._receive_heartbeats, self._heartbeats.receive)  # type: ignore[method-assign]
         self.placer.receive = self.peers._on_report = partial(self._receive_report, self.placer.receive)  # type: ignore[method-assign]
+        self.read_witnessed = partial(self._count_witnessed, self.read_witnessed)
         context.decisions.process_started(self._id)
 
     @property
@@ -125,8 +126,10 @@ class ObservedNode(Node):
         self.scheduler.schedule_full(group)
         return answer
 
-    def read_witnessed(self, group: GroupId, witnesses: Witnesses, done: ReadDone) -> bool:
-        if not super().read_witnessed(group, witnesses, done):
+    def _count_witnessed(
+        self, read: Callable[..., bool], group: GroupId, witnesses: Witnesses, done: ReadDone
+    ) -> bool:
+        if not read(group, witnesses, done):
             return False
         observed, trace = self._context.groups[group], self._context.trace
         trace.count("event/witnessed-read")
@@ -149,13 +152,11 @@ class ObservedNode(Node):
         deployer = self._replicas[group].deployer
         deployer.on_applied = partial(self._report_applied, self.applier_of(group), deployer.on_applied)  # type: ignore[method-assign]
 
-    def _report_applied(
-        self, applier: Applier, on_applied: Callable[[Entry, Micros], None], entry: Entry, now: Micros
-    ) -> None:
+    def _report_applied(self, applier: Applier, on_applied: Callable[[Entry], None], entry: Entry) -> None:
         if not self._silent:
             is_named = applier.deployment is not None
             report_run(self._context, applier.group, self._name, applier.code, entry, is_named)
-        on_applied(entry, now)
+        on_applied(entry)
 
     async def close_group(self, group: GroupId) -> None:
         observer = self._observers[group]

@@ -104,7 +104,7 @@ class Process:
 
     async def _serve(self, server: SimServer) -> None:
         if (node := self.node) is not None:
-            if any(node.replica(group).replay.has_fault for group in node.groups()):
+            if any(not node.replica(group).state.may.compact for group in node.groups()):
                 self._accept_replay_soon()
             if self._context.plan.links is not None:
                 node.start_background(run_links(self._context, server))

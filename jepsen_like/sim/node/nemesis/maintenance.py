@@ -70,7 +70,7 @@ class TrustingOperator:
         world.network.conditions = NetworkConditions(delay=world.plan.weather.delay)
         for host in self._hosts:
             if host.node is not None and any(
-                host.node.replica(group).apply_queue.stopped for group in host.node.groups()
+                not host.node.replica(group).state.may.apply for group in host.node.groups()
             ):
                 host.kill()  # after a failed read, a node applies nothing until it is restarted
             host.start()

@@ -436,7 +436,7 @@ async def test_commands_wait_for_a_crossing_instead_of_being_rejected(world):
     await restart(world, Dearer, followers[0])
     await followers[1].stop()
     await followers[1].start()
-    while not node_of(leader).replica(0).raft.state.holds_log:  # noqa: ASYNC110
+    while not node_of(leader).replica(0).raft.state.constraints.holds_log:  # noqa: ASYNC110
         await asyncio.sleep(0.0001)
     answers = submit(node_of(leader), [Command(0, 0, 0, MACHINE, Till.version, encode_call(Till.pay))])
     assert [decode_result(Till.pay, result) for result in await answers.wait()] == [2]
@@ -457,7 +457,7 @@ async def test_a_standby_stays_a_candidate_while_it_installs_a_snapshot(world):
         host.codes.stored.clear()
     with patch.object(InlineOffload, "feed", slow_feed):
         await restart(world, Dearer, first)
-        restorer = node_of(first).replica(0).restorer
+        restorer = node_of(first).replica(0).state._restorer
         restorer.install = Mock(wraps=restorer.install)
         restarting = asyncio.create_task(restart(world, Dearer, second))
         await until(lambda: deployer_of(first).standby is None, 30, interval=0.02)

@@ -47,7 +47,7 @@ from tests.raftlog.node.replay.machines import (
     UsesLibrary,
     WaitsAtPipe,
 )
-from tests.raftlog.node.results.support import OUTSIDE, Till
+from tests.raftlog.node.state.support import OUTSIDE, Till
 from tests.support import ROOT
 
 AT = MembershipAt(0, Membership(voters=(NodeId(1),), members=(Member(NodeId(1), "n1", "h:1", "h:1"),)))

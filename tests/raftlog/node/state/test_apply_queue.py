@@ -166,7 +166,7 @@ async def test_a_database_that_an_abandoned_query_holds_is_rebuilt(runner, tmp_p
     driver = Driver(SqlCounter, runner, tmp_path)
     entry = Log().entry(sessionless(encode_call(SqlCounter.add, 2)))
     assert driver.abandon(SqlCounter.block) == FAULT
-    assert not driver.queue.can_serve
+    assert driver.queue.stopped
     assert driver.queue.retry(driver.clock.now)
     assert await driver.apply(entry) == 2
 

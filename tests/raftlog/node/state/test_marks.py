@@ -43,8 +43,8 @@ def test_a_new_node_serves_only_after_it_has_reproduced_the_state(tax):
             leader.scheduler.schedule_full(META_GROUP)
             replica = node_of(new).replica(META_GROUP)
             if tax:
-                await until(lambda: replica.replay.mismatch, 30)
-                assert replica.query_refusal() is not None
+                await until(lambda: replica.state.replay.mismatch, 30)
+                assert not replica.state.may.query
                 assert node_of(new).why_not_ready()
             else:
                 await wait_until_ready(new)
@@ -60,7 +60,7 @@ async def test_a_replica_that_diverges_while_it_serves_is_repaired_whatever_its_
     await pay(world)
     await wait_for_equal_states(world)
     replica = node_of(follower := follower_of(world)).replica(META_GROUP)
-    replica.replay._surroundings = {"the file of this host": "1"}
+    replica.state.replay._surroundings = {"the file of this host": "1"}
     replica.applier.machine.taxes = 7
     await pay(world)
     await asyncio.sleep(MARK_INTERVAL / 1e6 + 10)

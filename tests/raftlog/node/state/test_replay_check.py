@@ -16,7 +16,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.storage.snapshots.store import HOLD_TIME
 from raftlog.testing.memory_store import MemoryStore
 from tests.raftlog.archive.sim_archivers import Archiver
-from tests.raftlog.node.results.support import (
+from tests.raftlog.node.state.support import (
     OUTSIDE,
     Till,
     all_serve,

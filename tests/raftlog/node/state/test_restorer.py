@@ -15,8 +15,8 @@ from raftlog.core.ready import Missing
 from raftlog.core.settings import Settings
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
-from raftlog.node.log_feeder import LogReader
 from raftlog.node.replica import Replica
+from raftlog.node.state.log_feeder import LogReader
 from raftlog.storage import CompactedLog
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from tests.support.cluster import (
@@ -113,8 +113,8 @@ async def test_newer_snapshot_survives_the_restore_of_an_older_one(world: Simula
     host = follower_of(world)
     replica, (before, newest) = replica_of(host), snapshots_of(host)
     replica.snapshot_schedule._idle.clear()
-    replica.restorer.install(before)
-    replica.restorer.install(newest)
+    replica.state._restorer.install(before)
+    replica.state._restorer.install(newest)
     await asyncio.sleep(0.1)
     replica.snapshot_schedule._idle.set()
     await asyncio.sleep(0.5)
@@ -147,11 +147,11 @@ async def test_s11_failed_restore_shows_no_state(world: SimulatedCluster) -> Non
     corrupt_snapshot(host, snapshots_of(host)[-1])
     replica = replica_of(host)
     before = replica.applier.applied
-    replica.restorer.begin()
+    replica.state.rebuild()
     for _ in range(3):
         await asyncio.sleep(0)
-        assert not replica.apply_queue.can_serve
-        assert replica.query(1, encode_call(Tally.read, "x")).kind is Kind.FAILED
+        assert not replica.state.may.query
+        assert node_of(host).query(0, 1, encode_call(Tally.read, "x")).kind is Kind.FAILED
         assert replica.applier.applied in (before, snapshots_of(host)[0].meta.last)
     await add(world, 2)
     await wait_for_equal_states(world)
@@ -166,7 +166,7 @@ async def test_lost_state_is_fetched_from_the_leader(world: SimulatedCluster) ->
     host = follower_of(world)
     for manifest in snapshots_of(host):
         corrupt_snapshot(host, manifest)
-    replica_of(host).restorer.begin()
+    replica_of(host).state.rebuild()
     told = False
     for _ in range(200):
         await asyncio.sleep(0.001)
@@ -186,7 +186,7 @@ async def test_only_snapshots_known_to_the_core_are_restored(world: SimulatedClu
     newest = snapshots_of(host)[-1]
     beyond = SnapshotMeta(EntryId(newest.meta.last.term, 10_000), newest.meta.membership)
     host.node.wal.snapshots.add(msgspec.structs.replace(newest, id=SnapshotId(77), meta=beyond, digest=1))
-    replica_of(host).restorer.begin()
+    replica_of(host).state.rebuild()
     await add(world, 1)
     await wait_for_equal_states(world)
     assert read_counter(host) == 131
@@ -198,7 +198,7 @@ async def test_failed_read_of_a_snapshot_is_retried(world: SimulatedCluster) -> 
     host = follower_of(world)
     for _ in range(3):
         host.disk.fail_once("read")
-    replica_of(host).restorer.begin()
+    replica_of(host).state.rebuild()
     await asyncio.sleep(0.1)
     assert any("cannot be read" in line for line in host.node.impairments), "nobody is told"
     await asyncio.sleep(2)
@@ -216,7 +216,7 @@ async def test_a8_entries_under_way_are_not_applied_to_a_new_state(
     """Restored again and again in the middle of replaying, the state is in the end what the log makes of it."""
     host = follower_of(world)
     for _ in range(25):
-        replica_of(host).restorer.begin()
+        replica_of(host).state.rebuild()
         for _ in range(world.random.randrange(12)):
             await asyncio.sleep(0)
         await asyncio.sleep(world.random.choice((0, 0.0001, 0.001)))
@@ -252,7 +252,7 @@ async def test_no_snapshot_or_compaction_beyond_an_unreadable_entry(world: Simul
         used = len(bytes(host.disk.platter.names[name].cache).rstrip(b"\0"))
         for byte in range(512, used, 100):
             host.disk.platter.flip(name, byte * 8)
-    replica.restorer.begin()  # and then the log from there on
+    replica.state.rebuild()  # and then the log from there on
     await add(world, 150)
     assert any("has a hole" in line for line in host.node.impairments)
     assert replica.apply_queue.problem is not None

@@ -11,7 +11,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.node.state.state_recorder import SMALL_STATE
-from tests.raftlog.node.results.support import Till, all_serve, restart, run, totals_served, warnings_of
+from tests.raftlog.node.state.support import Till, all_serve, restart, run, totals_served, warnings_of
 from tests.support.cluster import cluster_test, node_of, run_cluster
 
 

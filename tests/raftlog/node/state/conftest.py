@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.raftlog.node.results.support import OUTSIDE
+from tests.raftlog.node.state.support import OUTSIDE
 
 
 @pytest.fixture(autouse=True)

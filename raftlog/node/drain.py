@@ -1,0 +1,85 @@
+"""`Drain`: the first part of a clean stop, in which a node hands over its work."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from raftlog.core.ids import GroupId
+from raftlog.node.context import NodeContext
+from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
+from raftlog.node.replica import Replica, Replicas
+from raftlog.transport.peer.connection_log import OnEvent
+from raftlog.util.failpoints import FailpointError
+
+
+class Drain:
+    """Transfers a node's leaderships, and then lets its pending requests end."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        replicas: Replicas,
+        transfer: Callable[[GroupId, None], Awaitable[TransferOutcome]],
+        on_event: OnEvent,
+    ) -> None:
+        self._context = context
+        self._replicas = replicas
+        self._transfer = transfer
+        self._on_event = on_event
+        self._idle = asyncio.Event()
+        self.has_begun = False
+        """Whether the node rejects new requests."""
+
+    async def run(self, grace: float) -> None:
+        """Transfer leadership, reject new commands and reads, and wait until the pending ones are answered.
+
+        Waits at most `grace` seconds.
+        """
+        if self._context.failpoints.armed:
+            await self._context.failpoints.hit("node.before_drain", FailpointError)
+        try:
+            async with asyncio.timeout(grace):
+                await self._transfer_leaderships()
+                self._reject_new_requests()
+                await self._idle.wait()
+                await asyncio.gather(
+                    *(replica.state.snapshot_before_stop() for replica in self._replicas.values())
+                )
+        except TimeoutError:
+            self._reject_new_requests()
+            self._on_event("timed out waiting for pending requests", {"grace_seconds": grace})
+
+    def check_idle(self) -> None:
+        """Let `run` go on if no request is pending any more."""
+        if self.has_begun and all(replica.idle for replica in self._replicas.values()):
+            self._idle.set()
+
+    async def _transfer_leaderships(self) -> None:
+        """Transfer the leadership of every group that this node leads.
+
+        The wait for each new leader is bounded, because the target may be about to stop as well.
+        """
+        async with asyncio.TaskGroup() as tasks:
+            for replica in self._replicas.values():
+                if replica.raft.leads:
+                    tasks.create_task(self._hand_over(replica))
+
+    async def _hand_over(self, replica: Replica) -> None:
+        """Transfer one group's leadership, with at most one attempt per other voter."""
+        timeout = 2 * replica.raft.state.settings.election_timeout / 1e6
+        for _ in replica.membership.voters[1:]:
+            if not replica.raft.leads or replica.group not in self._replicas:
+                break
+            outcome: TransferOutcome | None = None
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    outcome = await self._transfer(replica.group, None)
+            if isinstance(outcome, TransferFailed):
+                self._on_event(f"did not hand over: {outcome.explanation}", {"group": replica.group})
+
+    def _reject_new_requests(self) -> None:
+        self.has_begun = True
+        self._idle.clear()
+        for replica in self._replicas.values():
+            replica.wake_leadership_watchers()
+        self._context.schedule_full_run()

@@ -1,0 +1,444 @@
+"""`ReplicaState`: owns the state of one replica, and decides its standing."""
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from raftlog.core.deployment import Deployment
+from raftlog.core.digests import Origin
+from raftlog.core.entry import Command, CommandId, Entry
+from raftlog.core.ids import EntryId, GroupId, Index, Micros
+from raftlog.core.persistent_state import Recovered, SnapshotMeta
+from raftlog.core.raft import Raft
+from raftlog.core.ready import Fetch, LoadEntries
+from raftlog.core.versions import Versions
+from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
+from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.applying.event_stream import EventStream
+from raftlog.node.conditions import Condition
+from raftlog.node.context import GroupContext
+from raftlog.node.limits import NodeLimits
+from raftlog.node.snapshots.retention import Retention
+from raftlog.node.snapshots.schedule import SnapshotSchedule
+from raftlog.node.snapshots.transfer import SnapshotFetcher
+from raftlog.node.state.apply_queue import APPLY_SLICE, Applied, ApplyQueue
+from raftlog.node.state.log_feeder import LogFeeder
+from raftlog.node.state.marks import Marks
+from raftlog.node.state.quarantine import Quarantine
+from raftlog.node.state.replay_check import ReplayCheck
+from raftlog.node.state.restorer import StandbyControl, StateRestorer
+from raftlog.node.state.standing import Permissions, Standing, standings_of
+from raftlog.node.state.state_recorder import StateRecorder
+from raftlog.storage.snapshots import Manifest
+from raftlog.transport.peer.connection_log import OnEvent
+
+STANDBY_ORIGIN: Final = Origin(1 << 63, 1 << 63)
+"""The origin that a standby reports, so that the core compares no digests with it. Marks and switches do that."""
+
+
+class ReplicaState:
+    """Applies, verifies, saves and replaces the state, and keeps the core informed about it.
+
+    Everything outside this package asks `may` before it uses the state, and changes the standing only through the
+    methods of this class.
+    """
+
+    def __init__(
+        self,
+        context: GroupContext,
+        group: GroupId,
+        create_core: Callable[..., Raft],
+        recovered: Recovered,
+        machine: Callable[[], StateMachine],
+        *,
+        limits: NodeLimits,
+        retention: Retention,
+        skipped: Sequence[CommandId],
+        quorum_timeout: Micros,
+        on_event: OnEvent,
+    ) -> None:
+        """`create_core` is `Raft` with the arguments that do not depend on the state."""
+        self.context = context
+        self.group = group
+        self._on_event = on_event
+        # The state machine, the queue that applies entries to it, and the stream of its events.
+        self.apply_queue = ApplyQueue(
+            machine,
+            group,
+            context.clock,
+            on_event,
+            context.offload.runner(),
+            context.failpoints,
+            versions=recovered.base.membership.membership.versions,
+            skipped=skipped,
+            folder=context.scratch,
+            code=context.codes.code_of(machine),
+            explains_faults=context.explains_faults,
+        )
+        self.apply_queue.on_late = context.schedule_run
+        self.applier = self.apply_queue.applier
+        newest = self.applier.class_versions
+        if newest.emits:
+            ring = context.wal.ring(group, retention.event_bytes)
+            self.apply_queue.events = EventStream(
+                ring,
+                group=group,
+                max_bytes=limits.events,
+                on_event=on_event,
+                first_unconfirmed=lambda: self._quarantine.first_unconfirmed,
+            )
+        # What was applied is committed, so the replay needs no leader to reach the last recorded entry.
+        self.replay = ReplayCheck(context, group, self.apply_queue, recovered, on_event)
+        if self.replay.verify_to > recovered.hard_state.commit:
+            hard_state = msgspec.structs.replace(recovered.hard_state, commit=self.replay.verify_to)
+            recovered = msgspec.structs.replace(recovered, hard_state=hard_state)
+        versions = Versions(context.level, newest.version)
+        self.raft = raft = create_core(recovered=recovered, versions=versions, calls=newest.encoded_catalog)
+        self._fence = raft.state.fence
+        # The components that verify the state, save it in snapshots, and restore it.
+        queue = self.apply_queue
+        self._quarantine: Quarantine = Quarantine(raft, queue, context.clock, quorum_timeout)
+        self.when_confirmed = self._quarantine.hold
+        """Calls its first argument once the current state is known to be the quorum's, or else its second."""
+        self._recorder = StateRecorder(
+            context, group, queue, self.replay, lambda: self.may.vouch and self.can_capture, on_event
+        )
+        self.snapshot_schedule = schedule = SnapshotSchedule(
+            context,
+            group,
+            raft,
+            retention,
+            machine,
+            self.applier,
+            on_event,
+            events=queue.events,
+            confirmed=self._quarantine.wait_for_quorum,
+            is_wrong=lambda: self._fence.active,
+        )
+        self.marks = Marks(context, raft, queue, self.replay, schedule, recovered)
+        self._restorer = StateRestorer(context, group, raft, queue, schedule, self.marks, on_event)
+        self._feeder = LogFeeder(context, group, raft, queue, self._restorer, limits.apply, on_event)
+        self.fetcher = SnapshotFetcher(
+            context, raft.state.node, group, raft, on_event, queue.events, self._needs_events
+        )
+        self.replay_to: Index = max(recovered.hard_state.commit, raft.state.snapshot.index)
+        """The commit index at startup."""
+        self.is_catching_up = False
+        """Whether the core was told that the state has not caught up yet."""
+        self._stepped_down = False
+        """Whether the replica has given up leading because it cannot apply entries."""
+        self._origin: Origin | None = None
+        """The code that produced the state, as last reported to the core."""
+
+    # -- the standing
+
+    def _derive(self) -> tuple[frozenset[Standing], Permissions]:
+        # Only the table's result is cached. The state machine's thread changes some of these facts.
+        queue, is_halted = self.apply_queue, self.replay.mismatch is not None
+        return standings_of(
+            self._fence.reason != "",  # FENCED
+            queue.is_standby,  # STANDBY
+            is_halted,  # HALTED
+            queue.stopped and not is_halted,  # STOPPED
+            queue.awaits_state,  # RESTORING
+            not self.applier.has_own_state,  # TAKING_OVER
+            queue.applied < queue.max_applied,  # REPLAYING
+            not self.marks.is_verified,  # UNVERIFIED
+            bool(self._quarantine),  # QUARANTINED
+            self.replay.has_fault,  # OLD_FAULT
+        )
+
+    @property
+    def may(self) -> Permissions:
+        """What the replica may do now. Whatever reads the state must also wait while a call is `running`."""
+        return self._derive()[1]
+
+    @property
+    def standings(self) -> frozenset[Standing]:
+        """The standings that hold now, for messages and for the code that ends a standing."""
+        return self._derive()[0]
+
+    @property
+    def can_capture(self) -> bool:
+        """Whether the state may be saved, and no entry is half applied."""
+        return self.apply_queue.is_between_entries and self.may.save
+
+    @property
+    def may_query_as_last_resort(self) -> bool:
+        """Whether only the disk has stopped the replica, between two commands, and no leader could answer instead."""
+        is_only_stopped = self.standings <= {Standing.STOPPED, Standing.QUARANTINED, Standing.OLD_FAULT}
+        return is_only_stopped and self.raft.leader is None and self.apply_queue.has_stopped_intact
+
+    @property
+    def has_replayed(self) -> bool:
+        """Whether the state includes every entry that was known to be committed at startup."""
+        return self.may.end_reads and self.applied >= self.replay_to
+
+    @property
+    def is_to_be_replaced(self) -> bool:
+        """Whether the core wants the leader's state instead."""
+        return self._fence.needs_replacement
+
+    @property
+    def why_fenced(self) -> str:
+        return self._fence.reason
+
+    @property
+    def applied(self) -> Index:
+        """The index of the last applied entry."""
+        return self.apply_queue.applied
+
+    @property
+    def deadline(self) -> Micros | None:
+        """When the oldest withheld result times out, if there is one."""
+        return self._quarantine.deadline
+
+    def conditions(self) -> Iterator[Condition]:
+        for reporter in (self.apply_queue, self.replay, self._recorder, self.snapshot_schedule):
+            yield from reporter.conditions()
+
+    # -- the replica's life and runs
+
+    def start(self, deployer: StandbyControl) -> None:
+        """Begin restoring the state. `deployer` takes over whenever a state belongs to other code."""
+        self._restorer.deployer = deployer
+        self._restorer.begin()
+        if self.apply_queue.events is not None:
+            self.context.start_background(self.apply_queue.events.run())
+
+    def record_final_state(self) -> None:
+        """Record the state of a node that stops without an error."""
+        self._recorder.close()
+
+    def close(self) -> None:
+        """Interrupt the running call, and reject the results that wait."""
+        self.apply_queue.close()
+        self._quarantine.close()
+
+    def start_full_run(self, now: Micros) -> None:
+        """Do the work that elapsed time has made due, before commands are proposed."""
+        self.fetcher.remove_incomplete(now)
+        self._report_origin(now)
+        # Tell the core when the state starts or stops restoring, so that other nodes lead meanwhile.
+        if self.has_replayed is self.is_catching_up:
+            self.is_catching_up = not self.is_catching_up
+            self.raft.state_restoring(self.is_catching_up, now)
+        # If applying had stopped and its retry is due, rebuild the state from a snapshot and the log.
+        if self.apply_queue.retry(now):
+            self.raft.state_rebuilt()
+            self._restorer.begin()
+        # After the retry, so that this run sees the stop and gives up leading.
+        self.apply_queue.stop_if_tables_failed()
+
+    def end_run(self, now: Micros, *, full: bool) -> None:
+        """Release what a quorum has confirmed meanwhile. In a full run, start a snapshot if one is due."""
+        if self._quarantine:
+            self._quarantine.release_confirmed(now)
+            if self.apply_queue.events is not None:
+                self.apply_queue.events.wake_readers()
+        if full:
+            if self.raft.state.fetching is None:
+                self.replay.after_fetch()
+            self._take_snapshot(now)
+
+    # -- applying
+
+    def apply(
+        self,
+        now: Micros,
+        commands_of: Callable[[Entry], Sequence[Command] | None],
+        on_applied: Callable[[Sequence[Applied], Micros], None],
+    ) -> bool:
+        """Apply entries for one time slice, pass them to `on_applied` once recorded, and say if there were any."""
+        queue, has_applied = self.apply_queue, False
+        self._feeder.feed_apply_queue()
+        deadline = now + APPLY_SLICE
+        # Alternate between applying entries and running the queries that waited for the state machine.
+        while queue.busy:
+            if self._recorder.is_enabled:
+                self._recorder.before_applying(now)
+            if entries := queue.step(deadline, commands_of):
+                self._record(entries, now)
+                if self.applier.is_at_checkpoint and self.can_capture and self.may.compact:
+                    self.snapshot_schedule.capture_checkpoint(now)
+                on_applied(entries, now)
+                has_applied = True
+            if queue.queries.waiting and not queue.running:
+                queue.queries.run_waiting()
+            self._feeder.feed_apply_queue()
+            if self.context.clock.monotonic() >= deadline:
+                break
+        if queue.queries.waiting and not queue.running:
+            queue.queries.run_waiting()  # a query has ended
+        if isinstance(queue.refused, ReplayDiffers):
+            self.replay.on_log_differs(queue.refused)
+            self.context.schedule_full_run()
+        elif queue.refused is not None:
+            self._on_other_code(queue.refused)
+        if self.raft.state.disputed is not None:
+            self.replay.dispute(self.raft.state.disputed)
+        if queue.busy:
+            self.context.schedule_run()
+        return has_applied
+
+    def _record(self, entries: Sequence[Applied], now: Micros) -> None:
+        """Record what a time slice has produced. This comes before any result is sent, also after a quarantine."""
+        self.marks.note_commands(entries, now)
+        last = entries[-1]
+        if last.may_have_diverged:  # such an entry ends its slice
+            if not self._quarantine and len(entries) > 1:
+                self.replay.record(entries[:-1])
+            self._quarantine.add_unconfirmed(last.entry.index, now)
+        if self._quarantine:
+            self._quarantine.hold(partial(self.replay.record, entries), lambda: None)
+        else:
+            self.replay.record(entries)
+        if self._recorder.is_enabled:
+            self._recorder.on_applied(entries, now)
+
+    def report_applied(self, entry: Entry, digest: int, now: Micros) -> None:
+        """Tell the core of an entry that the node's class or a standby's helper has applied."""
+        if entry.index >= self.raft.state.applied:
+            self._report_origin(now)
+            self.raft.applied(entry.index, digest, now)
+
+    def _report_origin(self, now: Micros) -> None:
+        """Tell the core if the history of the code that produced the state (`Origin`) has changed."""
+        if (
+            origin := STANDBY_ORIGIN if self.apply_queue.is_standby else self.apply_queue.origin
+        ) is not self._origin:
+            self._origin = origin
+            self.raft.state_origin(origin, now)
+
+    def step_down_if_stopped(self, now: Micros) -> bool:
+        """Give up leading while entries cannot be applied, and return whether that is so."""
+        queue = self.apply_queue
+        if queue.unreadable_index is not None:
+            self.raft.entry_damaged(queue.unreadable_index, now)
+            return True
+        if queue.stopped:
+            self._stepped_down, mismatch = True, self.replay.mismatch
+            self.raft.constrain(unreproduced=None if mismatch is None else mismatch.recorded)
+            self.raft.allow_leading(False, "it cannot apply what it decides", now)
+            return True
+        if self._stepped_down and self.may.inspect:
+            self._stepped_down = False
+            self.raft.constrain(unreproduced=None)
+            self.raft.allow_leading(True, "", now)
+        return False
+
+    def resume_if_repaired(self) -> None:
+        """Go on applying if a leader has replaced the unreadable entry."""
+        if self.apply_queue.unreadable_index is not None and self.raft.state.hole is None:
+            self.apply_queue.on_entry_readable(self.apply_queue.unreadable_index)
+
+    def load(self, load: LoadEntries) -> None:
+        """Read entries for a lagging follower in the background. An unreadable entry stops applying too."""
+        self.context.start_background(self._feeder.load(load))
+
+    def require_index(self, index: Index) -> None:
+        """Serve no state before `index`, because the node has acted on that entry."""
+        self.apply_queue.max_applied = max(self.apply_queue.max_applied, index)
+
+    def accept_replay(self) -> list[str]:
+        """Accept a replay that differs from what was acknowledged, and return a description of each difference."""
+        self.raft.cancel_snapshot_request()
+        self.raft.constrain(unreproduced=None)
+        return self.replay.accept(self.raft.state.snapshot.index, self.raft.state.log.last.index)
+
+    # -- replacing the state
+
+    def rebuild(self, damaged: tuple[Manifest, Exception] | None = None) -> None:
+        """Begin again from the newest usable snapshot, after setting aside a `damaged` one."""
+        if damaged is None:
+            self._restorer.begin()
+        else:
+            self._restorer.replace_damaged(*damaged)
+
+    def stand_by(self, index: Index) -> None:
+        """Give up the state, and keep the entries after `index` for a standby's helper."""
+        self.marks.on_replaced()
+        self.apply_queue.stand_by(index)
+
+    def take_over(self, base: Manifest, state: RestoredState | None) -> None:
+        """Go on from a snapshot of other code, after which the log has a switch to the node's own code."""
+        self.raft.cancel_snapshot_request()
+        self._restorer.take_over(base, state)
+
+    def _on_other_code(self, refusal: OtherCode) -> None:
+        if self.applier.deployment is None:
+            # The entries so far belong to that code too, so the state that they have given here is void.
+            self.replay.on_code_named(refusal.needed)
+            self.raft.state_rebuilt()
+            self._restorer.begin()
+        elif not self.applier.has_own_state:  # the switch to the own code was not committed after all
+            self._restorer.begin()
+        else:
+            self._restorer.deployer.on_superseded(
+                self.applier.deployment, refusal, self._restorer.usable_snapshot
+            )
+
+    def request_repair(self, in_force: Deployment | None) -> None:
+        """Ask for the leader's snapshot, if the replica has halted and that would help."""
+        if self.replay.mismatch is not None:
+            has_diverged = self.marks.is_cleared or self._fence.active
+            if index := self.replay.snapshot_that_helps(in_force, has_diverged=has_diverged):
+                self.raft.request_snapshot(index)
+
+    def fetch(self, fetch: Fetch, now: Micros) -> None:
+        """Fetch the snapshot that the core asks for, unless that would skip the check of the replay."""
+        if self.replay.may_fetch():
+            self.replay.before_fetch(fetch.last.index)
+            self.fetcher.begin(fetch)
+        else:
+            self.raft.fetch_failed(now)
+
+    def _needs_events(self) -> bool:
+        """Return whether to copy a peer's events with its snapshot. A fenced replica would delete them."""
+        # In a deployment every node may go through a snapshot, and then none would have the events before it.
+        is_deploying = bool(self.standings & {Standing.STANDBY, Standing.HALTED})
+        is_placed = self.context.wal.listed.placement_of(self.group) is not None
+        return (is_deploying or is_placed) and not self._fence.active
+
+    def install(self, meta: SnapshotMeta) -> None:
+        """Replace the state with that of the fetched snapshot."""
+        fetched = self.fetcher.last_fetched
+        assert fetched is not None, "the core requests an install, but no snapshot was fetched"
+        assert fetched.meta == meta, f"{meta} is to be installed, fetched was {fetched}"
+        self._restorer.install(fetched)
+        self.replay.on_install(meta.last.index)
+
+    # -- saving
+
+    def snapshot_for_crossing(self, at: EntryId) -> None:
+        """Take a snapshot at a crossing's mark, for the standbys that cannot run the old code."""
+        if (
+            self.applied == at.index > self.raft.state.snapshot.index
+            and not self.snapshot_schedule.progress.writing
+        ):
+            self.snapshot_schedule.request(by_capture=True)
+
+    async def snapshot_before_stop(self) -> None:
+        """Take a last snapshot if no helper could run this class, so that changed code has nothing to replay."""
+        codes, schedule = self.context.codes, self.snapshot_schedule
+        if self.applier.deployment is None or codes.can_keep(self.applier.class_versions.make):
+            return
+        await schedule.wait_until_idle()
+        await self.apply_queue.wait_until_idle()
+        if self.applied > self.raft.state.snapshot.index:
+            schedule.request(by_capture=True)
+            self._take_snapshot(self.context.clock.monotonic())
+            await schedule.wait_until_idle()
+
+    def _take_snapshot(self, now: Micros) -> None:
+        schedule, may, work = self.snapshot_schedule, self.may, None
+        if may.save and not may.compact:
+            if self.can_capture:
+                work = schedule.begin_export(now, self.replay.last_state)
+        elif may.save and schedule.due(now) and self.can_capture:
+            work = schedule.begin_snapshot(self.applier, now, self.replay.last_state)
+        if work is not None:
+            self.context.start_background(work)
