@@ -185,11 +185,15 @@ def entry(text: str, group: GroupId) -> Entry:
     return create_entry(group=group, at=at, kind=kind, log_time=log_time, payload=payload)
 
 
+SWITCH = b"switch"
+"""Stands for a switch of code on bare cores, which do not read it."""
+
+
 def entry_text(value: Entry) -> str:
     """Format a log entry, such as `3@2=x`. A payload above 24 bytes is elided."""
     match value.kind:
         case EntryKind.NO_OP:
-            return f"{value.id}=no-op"
+            return f"{value.id}=no-op" + "+switch" * (value.payload == SWITCH)
         case EntryKind.MEMBERSHIP:
             return f"{value.id}:{membership_text(decode_membership(value.payload))}"
         case EntryKind.COMMANDS | EntryKind.TRUNCATION_MARK:

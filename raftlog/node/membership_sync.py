@@ -137,9 +137,8 @@ class MembershipFollower:
         elif first.is_member:
             # Read first: group 0 may lag here, and a step towards an old membership would undo a newer change.
             self._reading = True
-            self._meta_replica.reads.read(
-                Level.LINEARIZABLE, partial(self._on_read, cluster, raft.leadership)
-            )
+            on_read = partial(self._on_read, cluster, raft.leadership)
+            self._meta_replica.reads.read(Level.LINEARIZABLE, on_read)
             self._meta_replica.context.schedule_run()
         elif self._may_skip_read:  # a removed node cannot read group 0, and no other node can lead yet
             self._propose_next_change(cluster)

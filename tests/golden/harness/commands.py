@@ -10,6 +10,7 @@ from jepsen_like.sim.core.environment.disk import SimulatedDisk
 from jepsen_like.sim.disk_image import DiskImage
 from jepsen_like.sim.notation import (
     KINDS,
+    SWITCH,
     changes,
     entry,
     entry_text,
@@ -147,6 +148,12 @@ class Commands:
     def do_campaign(self, name: str) -> None:
         """`campaign n1`: make n1 campaign now."""
         self.cluster.campaign(node(name))
+
+    def do_constrain(self, name: str, constraint: str) -> None:
+        """`constrain n1 holds_log`: set a flag of `Constraints`. `prepared_switch` follows the node's last entry."""
+        with self._input(name) as core:
+            value = (core.state.log.last, SWITCH) if constraint == "prepared_switch" else True
+            core.constrain(**{constraint: value})
 
     def do_propose(self, name: str, *payloads: str) -> None:
         """`propose n1 x y`: propose two entries. A payload such as `x*30` is repeated 30 times."""

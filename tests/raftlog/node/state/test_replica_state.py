@@ -1,0 +1,67 @@
+"""Every use of a replica's state obeys its standing."""
+
+import asyncio
+from unittest.mock import Mock, patch
+
+import pytest
+
+from raftlog import Kind, encode_call
+from raftlog.core.membership_change import AddLearner
+from raftlog.core.roles.follower import Follower
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.event import BEGINNING
+from raftlog.node.state.marks import Marks
+from raftlog.node.state.standing import Standing
+from tests.raftlog.node.deploying.support import Paid, Till, own_fees, pay, till_test
+from tests.support.cluster import as_member, call, client_of, leader_of, node_of
+from tests.support.polling import until
+
+
+@till_test(non_members=1)
+async def test_nothing_leaves_a_replica_whose_replay_is_unverified(world):
+    await pay(world, 2)
+    await until(lambda: all(own_fees(host) == [1, 1] for host in world.founders))
+    new = world.hosts[-1]
+    await new.bootstrap(world.membership)
+    await new.start()
+    state = node_of(new).replica(0).state
+    state.applier.machine.fee = 7
+    saved = state.snapshot_schedule.capture_checkpoint = Mock()
+    at_checkpoint = property(lambda applier: applier is state.applier and bool(applier.machine.fees))
+    # Neither a record nor a comparison ends the doubt.
+    with (
+        patch.object(Marks, "lead"),
+        patch.object(Follower, "_compare"),
+        patch.object(Applier, "is_at_checkpoint", at_checkpoint),
+    ):
+        change = [AddLearner(as_member(new))]
+        await node_of(leader_of(world)).request(0, lambda raft, now: raft.propose_membership(change, now))
+        await until(lambda: own_fees(new) == [7, 7])
+        assert state.standings == {Standing.UNVERIFIED}
+        state.snapshot_schedule.request()
+        async with client_of(world, "subscriber", [new]) as client:
+            subscription = client.subscribe(Paid, start=BEGINNING)
+            while not (events := (await subscription.batch()).events):
+                pass
+            await subscription.close()
+        assert events[0] == Paid(1)
+        assert node_of(new).query(0, 1, encode_call(Till.read)).kind is Kind.FAILED
+        await asyncio.sleep(2)
+        assert not saved.called
+        assert node_of(new).newest_snapshot(0) is None
+        assert state.replay.last_state[0] < state.applied
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_an_unverified_leader_fires_its_timers_only_afterwards(nodes):
+    @till_test(nodes=nodes)
+    async def scenario(world):
+        leader = leader_of(world)
+        await call(world, encode_call(Till.pay_later, 500_000))
+        with patch.object(Marks, "is_verified", False):
+            await asyncio.sleep(0.8)
+            assert not node_of(leader).replica(0).proposals
+            assert own_fees(leader) == []
+        await until(lambda: own_fees(leader) == [1])
+
+    scenario()
