@@ -28,11 +28,6 @@ class Observed(msgspec.Struct, frozen=True):
     others: float
     """Share of the host's CPU time that unrelated processes used. Above 0.1, the measurement is unreliable."""
 
-    @property
-    def sum_us(self) -> float:
-        """Processor time per command in all processes."""
-        return sum(times.whole_us for times in self.spent.values())
-
 
 def observe(load: Child, processes: dict[str, int], seconds: float) -> Observed:
     """Follow the load generator's output through one workload, sampling CPU times when the measurement opens and

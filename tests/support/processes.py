@@ -98,8 +98,12 @@ def _quiet_poller() -> Iterator[None]:
 class RunningNode:
     """A process of `raftlog serve --log-json`, and the lines of its log so far."""
 
-    def __init__(self, directory: Path, *flags: str, environ: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, directory: Path, *flags: str, environ: Mapping[str, str] | None = None, max_files: int = 0
+    ) -> None:
         command = [sys.executable, "-m", "raftlog", "serve", "--data-dir", str(directory), "--log-json"]
+        if max_files:
+            command = ["sh", "-c", f'ulimit -n {max_files}; exec "$@"', "node", *command]
         self.process = subprocess.Popen(
             [*command, "--listen", "127.0.0.1:0", "--parent-fd", "0", *flags],
             cwd=ROOT,
@@ -143,11 +147,9 @@ class RunningNode:
 
 
 @contextmanager
-def running_node(
-    directory: Path, *flags: str, environ: Mapping[str, str] | None = None
-) -> Iterator[RunningNode]:
+def running_node(directory: Path, *flags: str, **options: Any) -> Iterator[RunningNode]:
     """Run a node on a free port during the block, and kill the node afterwards."""
-    server = RunningNode(directory, *flags, environ=environ)
+    server = RunningNode(directory, *flags, **options)
     try:
         yield server
     finally:

@@ -1,6 +1,8 @@
 """The limit on client connections: those beyond it are refused with a reason, and the node keeps files for itself."""
 
 import asyncio
+import socket
+from contextlib import AsyncExitStack
 
 import aiohttp
 import pytest
@@ -9,6 +11,7 @@ import uvloop
 from raftlog.client import Client, Failed, Ok
 from raftlog.server.connection_limit import MAX_CONNECTIONS, RESERVED_FILES, ConnectionLimit
 from statemachines.counter import Counter
+from tests.support.processes import initialise_cluster, running_node
 from tests.support.servers import HERE, member
 
 
@@ -25,6 +28,29 @@ def test_client_connections_leave_open_files_for_the_node_itself(files):
 def test_connections_beyond_the_limit_are_refused_until_others_close(tmp_path):
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:  # as `raftlog serve` does
         runner.run(crowd(tmp_path))
+
+
+@pytest.mark.medium
+@pytest.mark.real
+def test_a_node_outlasts_more_connections_than_it_has_files(tmp_path):
+    served = ConnectionLimit(files=128).max_served
+
+    async def overload(address):
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(Client([address], deadline=60)) for _ in range(served)]
+            for client in clients:
+                await client.call(Counter.add, 1)
+            for _ in range(128):
+                stack.enter_context(socket.create_connection(address.split(":")))
+            for client in clients:
+                await client.call(Counter.add, 1)
+        async with Client([address], deadline=60) as late:
+            return await late.call(Counter.add, 1)
+
+    with running_node(tmp_path, "--machine", "statemachines.counter:Counter", max_files=128) as node:
+        initialise_cluster(node)
+        assert asyncio.run(overload(node.event("listening")["address"])) == 2 * served + 1
+    assert "Too many open files" not in "".join(node.lines)
 
 
 async def crowd(tmp_path):
