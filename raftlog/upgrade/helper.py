@@ -37,6 +37,7 @@ from raftlog.upgrade.stepping import LocalState, Outcome, Step
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.text import describe_error
 from raftlog.util.worker import Importable, ParentProcess, Worker, WorkerEnded, load_machine_factory
+from raftlog.util.worker.calls import Call, Response, dispatch, request_types
 
 T = TypeVar("T")
 
@@ -65,61 +66,16 @@ class _Piece(msgspec.Struct, frozen=True, array_like=True):
         return SharedFile(source, self.length, self.checksum) if self.checksum else self.content
 
 
-class _Request(msgspec.Struct, frozen=True, tag=True):
-    handle: int
-    """The number of the state within the process."""
-
-
-class _Open(_Request, frozen=True):
-    setup: Setup
-    stored: str
-    """The folder of the sources; empty for a ready-made class."""
-    spec: str
-
-
-class _Restore(_Request, frozen=True):
-    pieces: Sequence[_Piece]
-    is_last: bool
-
-
-class _Apply(_Request, frozen=True):
-    entries: Sequence[Entry]
-    digested: Sequence[Index]
-
-
-class _Step(_Request, frozen=True):
-    step: Step
-    has_undo: bool
-
-
-class _UndoResult(_Request, frozen=True):
-    """The parent's response to a `_Response.undo_call`."""
-
-    value: int | None
-
-
-class _Dependencies(_Request, frozen=True):
-    pass
-
-
-class _Write(_Request, frozen=True):
-    """A request for the next pieces of a snapshot. The response is empty after the last."""
-
-    is_first: bool
-
-
-class _Close(_Request, frozen=True):
-    pass
-
-
-class _Response(msgspec.Struct, frozen=True):
-    value: msgspec.Raw
-    error: str = ""
+class _Response(Response, frozen=True):
     undo_call: str = ""
     """A method of the parent's `Undo`, whose result a command waits for. `value` then holds the arguments."""
 
 
-_AnyRequest: Any = _Open | _Restore | _Apply | _Step | _UndoResult | _Dependencies | _Write | _Close
+class _UndoResult(msgspec.Struct, frozen=True, tag=True):
+    """The parent's response to a `_Response.undo_call`."""
+
+    handle: int
+    value: int | None
 
 
 # -- in the parent
@@ -161,20 +117,20 @@ class HelperProcess:
         self._handles.add(handle)
         try:
             setup = msgspec.structs.replace(setup, folder=folder and os.path.abspath(folder))  # noqa: ASYNC240
-            await self.ask(_Open(handle, setup, self._stored, self._spec), type(None))
+            await self.ask(Call(_States.open, handle, setup, self._stored, self._spec))
         except BaseException:
             helper.close()
             raise
         return helper
 
-    async def ask(self, request: _Request, response: type[T]) -> T:
-        return await asyncio.get_running_loop().run_in_executor(self._thread, self.call, request, response)
+    async def ask(self, call: Call[T]) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self.call, call)
 
     def open_blocking(self, setup: Setup) -> int:
         """Create a state that lasts until `stop` at most, and return its handle. Raises OldCodeUnusable."""
         handle = next(self._numbers)
         try:
-            self.call(_Open(handle, setup, self._stored, self._spec), type(None))
+            self.call(Call(_States.open, handle, setup, self._stored, self._spec))
         except OSError as error:
             raise OldCodeUnusable(f"its process cannot be started: {error}") from error
         return handle
@@ -186,17 +142,17 @@ class HelperProcess:
         if self._stack is not None:
             self._stack.close()
 
-    def call(self, request: _Request, response: type[T], undo: Undo | None = None) -> T:
+    def call(self, call: Call[T], undo: Undo | None = None) -> T:
         """Send a request, and wait for the response."""
         try:
             with self._calling:
                 if self._stack is None:
                     (stack := ExitStack()).enter_context(self._worker)
                     self._stack = stack
-                self._worker.send(request)
+                self._worker.send(call.request)
                 while (answer := self._worker.receive(_Response)).undo_call:
                     value = getattr(undo, answer.undo_call)(*msgspec.msgpack.decode(answer.value))
-                    self._worker.send(_UndoResult(request.handle, value))
+                    self._worker.send(_UndoResult(call.request.handle, value))
         except KeyboardInterrupt:  # the next response would answer this request
             self.has_ended = True
             self._worker.kill()
@@ -206,7 +162,7 @@ class HelperProcess:
             raise OldCodeUnusable(f"its process {ended}") from None
         if answer.error:
             raise OldCodeUnusable(answer.error)
-        return msgspec.msgpack.decode(answer.value, type=response)
+        return call.result(answer)
 
     def release(self, handle: int, folder: str) -> None:
         """Close a state, without waiting."""
@@ -224,7 +180,7 @@ class HelperProcess:
     def _clean_up(self, handle: int, folder: str, *, is_last: bool) -> None:
         with suppress(OldCodeUnusable, OSError):
             if not is_last:
-                self.call(_Close(handle), type(None))
+                self.call(Call(_States.close, handle))
             elif self._stack is not None:
                 self._stack.close()
         if folder:
@@ -241,15 +197,15 @@ class ProcessHelper:
 
     async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None:
         async for piece in pieces:
-            await self._process.ask(_Restore(self._handle, [_Piece.of(piece)], is_last=False), type(None))
-        await self._process.ask(_Restore(self._handle, [], is_last=True), type(None))
+            await self._process.ask(Call(_States.restore, self._handle, [_Piece.of(piece)], is_last=False))
+        await self._process.ask(Call(_States.restore, self._handle, [], is_last=True))
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
-        return await self._process.ask(_Apply(self._handle, entries, digested), Progress)
+        return await self._process.ask(Call(_States.apply, self._handle, entries, digested))
 
     async def write(self) -> AsyncIterator[bytes | SharedFile]:
         is_first = True
-        while pieces := await self._process.ask(_Write(self._handle, is_first), list[_Piece]):
+        while pieces := await self._process.ask(Call(_States.write, self._handle, is_first)):
             is_first = False
             for piece in pieces:
                 yield piece.unpack()
@@ -268,26 +224,26 @@ class HelperState:
         self._handle = process.open_blocking(setup)
 
     def step(self, step: Step, undo: Undo | None = None, commands: object = None) -> Outcome:
-        return self._process.call(_Step(self._handle, step, undo is not None), Outcome, undo)
+        return self._process.call(Call(_States.step, self._handle, step, undo is not None), undo)
 
     def dependencies(self) -> Mapping[str, str]:
-        return self._process.call(_Dependencies(self._handle), dict[str, str])
+        return self._process.call(Call(_States.dependencies, self._handle))
 
     def restore(self, pieces: Iterable[bytes | SharedFile]) -> None:
         for piece in pieces:
-            self._process.call(_Restore(self._handle, [_Piece.of(piece)], is_last=False), type(None))
-        self._process.call(_Restore(self._handle, [], is_last=True), type(None))
+            self._process.call(Call(_States.restore, self._handle, [_Piece.of(piece)], is_last=False))
+        self._process.call(Call(_States.restore, self._handle, [], is_last=True))
 
     def write(self) -> Iterator[bytes | SharedFile]:
         is_first = True
-        while pieces := self._process.call(_Write(self._handle, is_first), list[_Piece]):
+        while pieces := self._process.call(Call(_States.write, self._handle, is_first)):
             is_first = False
             yield from (piece.unpack() for piece in pieces)
 
     def close(self) -> None:
         if not self._process.has_ended:
             with suppress(OldCodeUnusable):
-                self._process.call(_Close(self._handle), type(None))
+                self._process.call(Call(_States.close, self._handle))
 
 
 # -- in the helper
@@ -336,7 +292,7 @@ class _Restoring:
 
 
 class _States:
-    """The states of one process, by handle."""
+    """The states of one process, by handle. The parent calls the public methods."""
 
     def __init__(self, undo: Undo) -> None:
         self._undo = undo
@@ -347,45 +303,42 @@ class _States:
         self._sent_files: dict[int, list[SharedFile]] = {}
         """The files of the last written snapshot, which exist only as long as these objects."""
 
-    def answer(self, request: _Open | _Restore | _Apply | _Step | _Dependencies | _Write | _Close) -> object:
-        handle = request.handle
-        match request:
-            case _Open():
-                self._make = self._make or _load(request)
-                self._states[handle] = OldState(self._make, request.setup)
-            case _Restore():
-                self._restore(request)
-            case _Apply():
-                self._writing.pop(handle, None)
-                return self._states[handle].apply(request.entries, request.digested)
-            case _Step():
-                self._writing.pop(handle, None)
-                undo = self._undo if request.has_undo else None
-                return LocalState(self._states[handle].applier).step(request.step, undo)
-            case _Dependencies():
-                return LocalState(self._states[handle].applier).dependencies()
-            case _Write():
-                return self._next_pieces(handle, is_first=request.is_first)
-            case _Close():
-                if (restoring := self._restoring.pop(handle, None)) is not None:
-                    restoring.pieces.put(None)
-                for table in (self._writing, self._sent_files):
-                    table.pop(handle, None)
-                if (state := self._states.pop(handle, None)) is not None:
-                    state.close()
-        return None
+    def open(self, handle: int, setup: Setup, stored: str, spec: str) -> None:
+        """Create a state. `stored` is the folder of the sources, or empty for a ready-made class."""
+        self._make = self._make or _load(stored, spec)
+        self._states[handle] = OldState(self._make, setup)
 
-    def _restore(self, request: _Restore) -> None:
-        state = self._states[handle := request.handle]
+    def apply(self, handle: int, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
+        self._writing.pop(handle, None)
+        return self._states[handle].apply(entries, digested)
+
+    def step(self, handle: int, step: Step, has_undo: bool) -> Outcome:
+        self._writing.pop(handle, None)
+        return LocalState(self._states[handle].applier).step(step, self._undo if has_undo else None)
+
+    def dependencies(self, handle: int) -> Mapping[str, str]:
+        return LocalState(self._states[handle].applier).dependencies()
+
+    def close(self, handle: int) -> None:
+        if (restoring := self._restoring.pop(handle, None)) is not None:
+            restoring.pieces.put(None)
+        for table in (self._writing, self._sent_files):
+            table.pop(handle, None)
+        if (state := self._states.pop(handle, None)) is not None:
+            state.close()
+
+    def restore(self, handle: int, pieces: Sequence[_Piece], is_last: bool) -> None:
+        state = self._states[handle]
         restoring = self._restoring[handle] = self._restoring.get(handle) or _Restoring(state.applier)
-        for piece in request.pieces:
+        for piece in pieces:
             restoring.pieces.put(piece.unpack())
-        if request.is_last:
+        if is_last:
             self._restoring.pop(handle).pieces.put(None)
             state.install(restoring.state.result())
             gc.freeze()  # a full collection would prolong the pause of a crossing
 
-    def _next_pieces(self, handle: int, *, is_first: bool) -> list[_Piece]:
+    def write(self, handle: int, is_first: bool) -> list[_Piece]:
+        """Return the next pieces of a snapshot, and none after the last."""
         if is_first:
             self._writing[handle], self._sent_files[handle] = self._states[handle].write(), []
         pieces, size = [], 0
@@ -397,10 +350,10 @@ class _States:
         return pieces
 
 
-def _load(request: _Open) -> Callable[[], StateMachine]:
-    if request.stored:
-        return load_stored_class(Path(request.stored), request.spec)
-    module, _, path = request.spec.partition(":")
+def _load(stored: str, spec: str) -> Callable[[], StateMachine]:
+    if stored:
+        return load_stored_class(Path(stored), spec)
+    module, _, path = spec.partition(":")
     return load_machine_factory(Importable(module, path))
 
 
@@ -411,23 +364,24 @@ def main() -> None:
     node, requests = ParentProcess(), SimpleQueue[Any]()
 
     def call_undo(method: str, *arguments: object) -> object:
-        node.send(_Response(msgspec.Raw(msgspec.msgpack.encode(arguments)), undo_call=method))
+        node.send(_Response.of(arguments, undo_call=method))
         return requests.get().value
 
     def listen() -> None:  # in a thread, so that an endless command does not outlive the node
-        while (request := node.receive(_AnyRequest)) is not None:
+        any_request = request_types(_States) | _UndoResult
+        while (request := node.receive(any_request)) is not None:
             requests.put(request)
         os._exit(0)
 
     threading.Thread(target=listen, name="node", daemon=True).start()
-    states, nothing = _States(_ParentsUndo(call_undo)), msgspec.Raw(msgspec.msgpack.encode(None))
+    states = _States(_ParentsUndo(call_undo))
     while True:
         try:
-            response = _Response(msgspec.Raw(msgspec.msgpack.encode(states.answer(requests.get()))))
+            response = _Response.of(dispatch(states, requests.get()))
         except CodeUnusable as error:
-            response = _Response(nothing, str(error))
+            response = _Response.of(error=str(error))
         except (*USER_ERRORS, LocalFailure) as error:
-            response = _Response(nothing, describe_error(error))
+            response = _Response.of(error=describe_error(error))
         node.send(response)
 
 

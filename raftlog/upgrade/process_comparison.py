@@ -15,7 +15,7 @@ from contextlib import ExitStack, suppress
 from decimal import setcontext
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 import msgspec
 
@@ -42,6 +42,9 @@ from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded, load_machine_factory
+from raftlog.util.worker.calls import Call, Response, dispatch, request_types
+
+T = TypeVar("T")
 
 _HASH_SEED = 1
 """The hash seed of both processes, so that hash order cannot look like an effect of the change."""
@@ -155,7 +158,7 @@ class ProcessComparison:
                     budget -= history.snapshot.size
                     self._load(before, history.snapshot, history.in_force.versions)
                     with suppress(SnapshotRefused):  # of a later version
-                        samples.stored += self._old.stored_keys(history.shard, shards)
+                        samples.stored += self._old.call(Call(_Version.stored_keys, history.shard, shards))
             has_data = (
                 samples.commands or len(histories) < shards or any(history.snapshot for history in histories)
             )
@@ -174,13 +177,13 @@ class ProcessComparison:
             raise NotCompared("its snapshot is too large to check the recorded results")
         try:
             self._load(before, None, in_force)
-            if (mismatch := self._old.find_unreproduced(recorded)) is None:
+            if (mismatch := self._old.call(Call(_Version.find_unreproduced, recorded))) is None:
                 return ""
             # The new class may be the repair, or may no longer need what has changed.
             again = msgspec.structs.replace(
                 recorded, compares_states=mismatch.recorded.is_state, seconds=math.inf
             )
-            return "" if self._new.find_unreproduced(again) is None else mismatch.text
+            return mismatch.text if self._new.call(Call(_Version.find_unreproduced, again)) else ""
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
 
@@ -195,12 +198,13 @@ class ProcessComparison:
         try:
             self._start_processes(before)
             self._new.load(VersionSpec(str(self._directory), None, history.in_force.versions, self._machine))
-            if history.snapshot is not None and (rename := self._new.find_rename(history.snapshot)):
+            if history.snapshot and (rename := self._new.call(Call(_Version.find_rename, history.snapshot))):
                 return rename
             if recorded is None:
                 return ""
             # An added attribute changes the digest of the state, and loses nothing.
-            mismatch = self._new.find_unreproduced(msgspec.structs.replace(recorded, compares_states=False))
+            results = msgspec.structs.replace(recorded, compares_states=False)
+            mismatch = self._new.call(Call(_Version.find_unreproduced, results))
             return "" if mismatch is None else mismatch.text
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
@@ -290,7 +294,7 @@ class ProcessComparison:
         return CheckOutcome(self._compared or 0, "")
 
 
-class VersionSpec(msgspec.Struct, frozen=True, tag=True):
+class VersionSpec(msgspec.Struct, frozen=True):
     """Tells a worker process which version of the class to load, and which state to start from."""
 
     directory: str
@@ -304,34 +308,9 @@ class VersionSpec(msgspec.Struct, frozen=True, tag=True):
     """The folder of the stored class to load; empty to load the current class."""
 
 
-class _RoutesRequest(msgspec.Struct, frozen=True, tag=True):
-    bodies: list[bytes]
-
-
-class _KeysRequest(msgspec.Struct, frozen=True, tag=True):
-    shard: int
-    shards: int
-
-
-class _RenameRequest(msgspec.Struct, frozen=True, tag=True):
-    snapshot: Manifest
-
-
-class _Request(msgspec.Struct, frozen=True):
-    content: VersionSpec | ReplayRequest | _RoutesRequest | _KeysRequest | _RenameRequest | RecordedResults
-
-
-class _Reply(msgspec.Struct, frozen=True):
-    declared: Schema | None = None
-    recording: Recording | None = None
-    routes: list[Route] = []
-    keys: list[Any] = []
-    mismatch: Mismatch | None = None
-    rename: str = ""
+class _Response(Response, frozen=True):
     refused: str = ""
     """The reason why the class cannot restore the snapshot, if it cannot."""
-    unusable: str = ""
-    """The reason why the class cannot be loaded or replayed, if it cannot."""
 
 
 class VersionProcess:
@@ -368,7 +347,7 @@ class VersionProcess:
         Raises:
             CodeUnusable: the class cannot be imported.
         """
-        self._schema = self._ask(_Request(spec)).declared
+        self._schema = self.call(Call(_Version.load, spec))
         return self.schema()
 
     def stop(self) -> None:
@@ -382,60 +361,70 @@ class VersionProcess:
 
     def replay(self, request: ReplayRequest) -> Recording:
         """Have the worker replay the requested commands, and return its recording."""
-        recording = self._ask(_Request(request)).recording
-        assert recording is not None, "a replay is answered with a recording"
-        return recording
+        return self.call(Call(_Version.replay, request))
 
     def routes(self, bodies: list[bytes]) -> list[Route]:
         """Return where the class sends each encoded call."""
-        return self._ask(_Request(_RoutesRequest(bodies))).routes
+        return self.call(Call(_Version.routes, bodies))
 
-    def stored_keys(self, shard: int, shards: int) -> list[Any]:
-        """Return a sample of the shard keys in the snapshot, which belongs to `shard`."""
-        return self._ask(_Request(_KeysRequest(shard, shards))).keys
-
-    def find_unreproduced(self, recorded: RecordedResults) -> Mismatch | None:
-        """Return the first recorded result that the class does not reproduce."""
-        return self._ask(_Request(recorded)).mismatch
-
-    def find_rename(self, snapshot: Manifest) -> str:
-        """Describe an attribute of the snapshot that the class seems to have renamed; "" if there is none."""
-        return self._ask(_Request(_RenameRequest(snapshot))).rename
-
-    def _ask(self, request: _Request) -> _Reply:
-        self._worker.send(request)
+    def call(self, call: Call[T]) -> T:
+        self._worker.send(call.request)
         try:
-            reply = self._worker.receive(_Reply)
+            reply = self._worker.receive(_Response)
         except WorkerEnded:
             self.has_ended = True
             raise
         if reply.refused:
             raise SnapshotRefused(reply.refused)
-        if reply.unusable:
-            raise CodeUnusable(reply.unusable)
-        return reply
+        if reply.error:
+            raise CodeUnusable(reply.error)
+        return call.result(reply)
+
+
+class _Version:
+    """The class in a worker process. The node calls `load` first."""
+
+    def __init__(self, files: ExitStack) -> None:
+        self._files = files
+
+    def load(self, spec: VersionSpec) -> Schema:
+        self._files.close()
+        self._directory = Path(spec.directory)
+        folder = tempfile.TemporaryDirectory(dir=_scratch(spec), ignore_cleanup_errors=True)
+        self._replayer = _replayer(spec, Path(self._files.enter_context(folder)))
+        return self._replayer.schema()
+
+    def replay(self, request: ReplayRequest) -> Recording:
+        return self._replayer.replay(request)
+
+    def routes(self, bodies: list[bytes]) -> list[Route]:
+        return self._replayer.routes(bodies)
+
+    def stored_keys(self, shard: int, shards: int) -> list[Any]:
+        return self._replayer.stored_keys(shard, shards)
+
+    def find_unreproduced(self, recorded: RecordedResults) -> Mismatch | None:
+        return find_unreproduced(self._replayer.make, recorded, self._directory, self._replayer.folder)
+
+    def find_rename(self, snapshot: Manifest) -> str:
+        return find_renamed_attribute(self._replayer.make, snapshot, self._directory, self._replayer.folder)
 
 
 def main() -> None:
     """Run the worker process: load one version of the class, and serve requests until the node disconnects."""
-    node, replayer, directory = ParentProcess(), None, Path()
+    node = ParentProcess()
     gc.disable()
     with ExitStack() as files:
-        while (request := node.receive(_Request)) is not None:
+        version = _Version(files)
+        while (request := node.receive(request_types(_Version))) is not None:
             try:
-                if isinstance(spec := request.content, VersionSpec):
-                    files.close()
-                    directory = Path(spec.directory)
-                    folder = tempfile.TemporaryDirectory(dir=_scratch(spec), ignore_cleanup_errors=True)
-                    replayer = _replayer(spec, Path(files.enter_context(folder)))
-                assert replayer is not None, "the class must be loaded first"
-                reply = _answer(replayer, request, directory)
+                reply = _Response.of(dispatch(version, request))
             except SnapshotRefused as error:
-                reply = _Reply(refused=str(error))
+                reply = _Response.of(refused=str(error))
+            except CodeUnusable as error:
+                reply = _Response.of(error=str(error))
             except Exception as error:  # noqa: BLE001 - whatever a user's module raises
-                reply = _Reply(
-                    unusable=str(error) if isinstance(error, CodeUnusable) else describe_error(error)
-                )
+                reply = _Response.of(error=describe_error(error))
             node.send(reply)
             gc.collect()
             if not gc.get_freeze_count():  # or the collection after each request would scan all modules
@@ -467,19 +456,3 @@ def _replayer(spec: VersionSpec, folder: Path) -> Replayer:
         folder=folder,
         group=META_GROUP if manifest is None else manifest.group,
     )
-
-
-def _answer(replayer: Replayer, request: _Request, directory: Path) -> _Reply:
-    match request.content:
-        case VersionSpec():
-            return _Reply(declared=replayer.schema())
-        case ReplayRequest() as replay:
-            return _Reply(recording=replayer.replay(replay))
-        case _RoutesRequest(bodies):
-            return _Reply(routes=replayer.routes(bodies))
-        case _KeysRequest(shard, shards):
-            return _Reply(keys=replayer.stored_keys(shard, shards))
-        case _RenameRequest(snapshot):
-            return _Reply(rename=find_renamed_attribute(replayer.make, snapshot, directory, replayer.folder))
-        case RecordedResults() as recorded:
-            return _Reply(mismatch=find_unreproduced(replayer.make, recorded, directory, replayer.folder))

@@ -1,6 +1,7 @@
 """Runs state machine code in another Python process: for snapshots by replay, `check_machine` and the laboratory.
 
 - `process`: `Worker` starts a subprocess and exchanges messages with the `ParentProcess` object inside it.
+- `calls`: the messages with which a parent calls the methods of an object in its worker.
 - `machine_import`: `Importable` tells that subprocess how to import and construct the state machine.
 - `fork`: `Fork` is the alternative for code that cannot be imported.
 """
