@@ -28,7 +28,7 @@ from jepsen_like.util.suggestions import did_you_mean
 from raftlog.client import Client
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
-from raftlog.machine.division import unwrapped_class
+from raftlog.machine.state_kinds import unwrapped_class
 
 
 class SimulatedCluster(ClusterFaults[SimulatedFault]):

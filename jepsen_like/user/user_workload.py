@@ -23,11 +23,11 @@ from jepsen_like.user.user_code import UserCode
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.replay import encoded_state
-from raftlog.checks.state_access import is_atomic
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.topology import shard_name
 from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import Unsealed
 
@@ -77,7 +77,7 @@ class UserWorkload:
         """What the state machine printed during the run, unless that was shown at once."""
         self.is_conclusive = True
         """False if the history checker ran out of steps or could not decide."""
-        self._is_atomic = is_atomic(code.machine())
+        self._undoes_faults = traits_of(type(code.machine())).undoes_faults
         self.has_faulted = False
         """Whether a generated call raised an undeclared exception, and was not rolled back.
 
@@ -96,7 +96,7 @@ class UserWorkload:
 
     def add_class(self, world: "World", machine: type[StateMachine]) -> int:
         """Make a new version of the user's class available to the nodes, and return its index."""
-        self._is_atomic &= is_atomic(machine())
+        self._undoes_faults &= traits_of(machine).undoes_faults
         monitored = monitored_successor(machine, self._report, allow_faults=self.code.machine_faults)
         for group in world.live_groups[1:] if self.code.shards else [world.first]:
             self.entries_of_first_class.setdefault(group.id, len(group.checker.log))
@@ -106,7 +106,7 @@ class UserWorkload:
 
     def _report(self, violation: Violation) -> None:
         if violation.oracle == "fault" and self.code.generates_calls:
-            self.has_faulted = not self._is_atomic
+            self.has_faulted = not self._undoes_faults
         elif self._world is not None:
             self._world.fail_run(violation)
 

@@ -26,9 +26,8 @@ from raftlog.core.placement import replicas_in_place_of, tolerated_failures
 from raftlog.core.split import Attempt, BuiltChildren, Split, replacing_split, running_split
 from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import ChildState, Division
-from raftlog.machine.applying.takeover import StateLost, Takeover
-from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.dividing.children import ChildState, Division
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.division import NotDivisible, why_not_divisible
 from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.naming import default_name, spec_of_class
@@ -38,6 +37,7 @@ from raftlog.machine.seal import Seal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.split_risks import CLIENTS_NEED_KEYS
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.takeover import StateLost, Takeover
 from raftlog.node.splitting import steps
 from raftlog.node.splitting.driver import why_not_multiple
 from raftlog.storage.snapshots import Manifest, SnapshotId
@@ -271,7 +271,7 @@ def _divide(
     try:
         # The restored nodes check only the children, which this class has written.
         deployment = StreamReader(pieces).head().deployment
-        if deployment is not None and not parent.may_run(deployment.code):
+        if deployment is not None and not parent.gate.may_run(deployment.code):
             Takeover(parent, accepts_loss=False).restore(pieces)
         children = split.children_of(parent.group)
         with closing(Workspace(parent.class_versions.make, workspace.folder)) as trial:

@@ -35,7 +35,7 @@ from raftlog.checks.replay import (
     stepped_factory,
     users_machine,
 )
-from raftlog.checks.state_access import atomic_advice, is_unstorable
+from raftlog.checks.state_access import is_unstorable
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
@@ -43,6 +43,7 @@ from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.method import changes_when_decoded
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import has_post_init
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
@@ -321,7 +322,7 @@ class Audit:
             self._report("determinism", f"{text} on another replica with the same log: {reason}")
             return
         text = self._describe_difference(original, restored, entry, results, restored_results)
-        if machine._state is not None:  # automatic snapshots include every attribute
+        if traits_of(type(machine)).saves_every_attribute:
             diverged_at = self.causes.diverging_line(self.steps, entry.index, self._snapshot)
             reason = self.causes.find(entry.index, text=text, diverged_at=diverged_at, advice=OUTSIDE_ADVICE)
             self._report("determinism", f"{text} on another replica with the same state: {reason}")
@@ -419,9 +420,8 @@ class Audit:
                     f"returns a number of more than 64 bits{place}: limit it, or make it a Decimal or str"
                 )
             else:
-                reason = (
-                    f"raised {describe_fault(error, changed=changed, alternative=atomic_advice(machine))}"
-                )
+                advice = traits_of(type(machine)).rollback_advice
+                reason = f"raised {describe_fault(error, changed=changed, alternative=advice)}"
             self._report("fault", f"{command_text} {reason}", error, changed_state=changed, after=this_call)
         # A declared error promises clients that nothing happened.
         if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and changed:
@@ -431,7 +431,7 @@ class Audit:
                 f"{command_text} changed the state and then raised"
                 f" {raised}{self._location(context, location_of_declared)}:"
                 " a declared error means that nothing happened, so raise it before changing anything"
-                f"{atomic_advice(machine)}",
+                f"{traits_of(type(machine)).rollback_advice}",
             )
         # Check the result and the user's invariant, then record the command for the comparison with other replicas.
         self._check_result(

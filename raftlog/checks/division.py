@@ -31,15 +31,13 @@ from raftlog.checks.shard_results import ask, changed_values, is_equivalent
 from raftlog.core.entry import Command, encode_commands
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import ChildState, Division
-from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.dividing.children import ChildState, Division
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.division import (
     NotDivisible,
     attributes_marked,
     has_hook,
     shard_of_entry,
-    stored_state,
-    table_names,
     why_not_divisible,
 )
 from raftlog.machine.method import Call
@@ -63,6 +61,7 @@ from raftlog.machine.split_risks import (
     routing_risk,
     varying_names,
 )
+from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.util.text import describe_error
@@ -248,9 +247,8 @@ class _DryRun:
             for part in division.parts:
                 began = self._clock()
                 copy = division.copy_for(part, parent.group, pieces, workspace)
-                began = (
-                    began if table_names(self._class) else self._clock()
-                )  # a node forks other states instead
+                if traits_of(self._class).can_fork:  # a node then makes no copy
+                    began = self._clock()
                 states |= {child.group: child for child in division.of_copy(copy, part, workspace)}
                 seconds += self._clock() - began
             problem = next(self._find_problems(states, probes, commands), "")
@@ -461,12 +459,7 @@ class _DryRun:
     ) -> Iterator[tuple[str, str]]:
         """Repeat a shard's commands, and yield the attribute and a sentence for each misplaced key."""
         names = attributes_marked(self._class, ByKey) if commands else ()
-        stored, tables = stored_state(child.machine), table_names(self._class)
-        watchers = {
-            name: stored.misplaced_rows(name, shard, self._shards)
-            for name in names
-            if stored and name in tables
-        }
+        watchers = access_to(child.machine).misplaced_rows(names, shard, self._shards)
 
         def keys_in(name: str) -> Iterable[object]:
             return (

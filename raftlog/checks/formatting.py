@@ -9,6 +9,7 @@ from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 
@@ -58,7 +59,7 @@ def state_difference(
 ) -> str:
     """Describe the first attribute or row that differs between two states. Return "" for custom snapshot formats."""
     try:
-        difference = machine._state and machine._state.first_difference(local_state, other_state)
+        difference = access_to(machine).first_difference(local_state, other_state)
     except ValueError:  # a replay ended before it recorded its state
         difference = None
     if not difference:

@@ -10,7 +10,7 @@ import msgspec
 from raftlog.core.entry import Command, Entry, EntryKind
 from raftlog.core.split import Split
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
+from raftlog.machine.dividing.children import Division
 
 
 def join_lineage(parent: Sequence[Entry], split: Split, child: Sequence[Entry]) -> list[Entry]:

@@ -19,7 +19,6 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.partial_updates import run_with_final_check
-from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import share_handlers
 from raftlog.machine.protocols import (
     BindsToSessions,
@@ -31,6 +30,7 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import encode_result
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import Context, StateMachine
 
 W = TypeVar("W", bound="MachineWrapper")

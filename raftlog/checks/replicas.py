@@ -22,12 +22,13 @@ from raftlog.checks.diagnosis.failure_trace import TracedStatement, last_calls, 
 from raftlog.checks.float_rounding import find_rounding
 from raftlog.checks.replay import PROBE_RESULT, apply_with_hook, outcome_of
 from raftlog.checks.reproduction import FindDefect, as_source, differs_between, shrink
-from raftlog.checks.state_access import is_atomic, read_states
+from raftlog.checks.state_access import read_states
 from raftlog.checks.subprocess_replay import CannotImport, ReplayProcess
 from raftlog.checks.unordered_sql import find_unordered_select
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
 from raftlog.machine.result import Result
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.util.worker.fork import run_in_fork
@@ -300,7 +301,7 @@ class _SessionEnder:
             return PROBE_RESULT
         context.session = _CALLER_SESSION
         result, error = outcome_of(lambda: run_limited(lambda: EffectDetector().run(run)))
-        self._has_faulted |= error is not None and not is_atomic(machine)
+        self._has_faulted |= error is not None and not traits_of(type(machine)).undoes_faults
         return result
 
     def _end(self, machine: StateMachine, context: Context, session: int, client_text: str) -> Defect | None:

@@ -18,7 +18,7 @@ from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
 from raftlog.machine.applying.partial_updates import run_with_final_check
-from raftlog.machine.division import attributes_marked, shard_of_entry, stored_state
+from raftlog.machine.division import attributes_marked, shard_of_entry
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
 from raftlog.machine.result import Kind, Result
@@ -27,6 +27,7 @@ from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.sharding import MalformedCall, call_in, fits_any_shard, keys_of, shard_of
 from raftlog.machine.split_risks import Risk, is_ready_made, keyed_attributes, varying_names
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.timer_requests import TimerChange
 
@@ -225,17 +226,13 @@ class ShadowShards:
         if self._calls_to_skip[call]:
             self._calls_to_skip[call] -= 1
             return {}
-        copies = {name: self._content_of(name) for name in self._copied}
+        copies = {name: access_to(self._machine).fingerprint(name) for name in self._copied}
         self._calls_to_skip[call] = sum(map(len, copies.values())) // _COPIED_BYTES_PER_CALL
         return copies
 
-    def _content_of(self, name: str) -> str:
-        stored = stored_state(self._machine)
-        return repr(getattr(self._machine, name, None)) if stored is None else stored.fingerprint(name)
-
     def _copy_risks(self, call: Call, copies: Mapping[str, str]) -> Iterator[Risk]:
         for name, earlier in copies.items():
-            if self._content_of(name) != earlier:
+            if access_to(self._machine).fingerprint(name) != earlier:
                 yield Risk(
                     f"{self._class.__name__}.{name}",
                     "copied",

@@ -22,6 +22,7 @@ from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, run_li
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.serialization import split_call
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.worker.fork import run_in_fork
 
@@ -77,7 +78,7 @@ def _growing_sort(machine: type[Machine], body: bytes) -> tuple[Place, int] | No
         varied = _varied(body, number)
         command = varied if replica.machine.check(varied) is None else body
         entry = entry_of([command], number, START + number, machine.version)
-        if machine._raftlog_atomic and number > _CALLS[1] and number % _TRACED_EVERY:
+        if traits_of(machine).decodes_in_calls and number > _CALLS[1] and number % _TRACED_EVERY:
             run_limited(lambda: replica.apply(entry), _CALL_SECONDS)
         else:
             StepCounter().run(lambda: replica.apply(entry), _MAX_STEPS, _CALL_SECONDS)

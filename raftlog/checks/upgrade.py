@@ -29,13 +29,13 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.topology import GroupName, GroupRole
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.machine.applying.workspace import Workspace
-from raftlog.machine.division import table_names
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.naming import stored_topology
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import StreamReader, write_stream
 from raftlog.machine.serialization import split_call
 from raftlog.machine.sharding import shard_rules, why_keys_move
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.node.replay.file_readers import read_snapshot
@@ -135,7 +135,7 @@ def check_upgrade(
         )
     if backup is not None:
         samples = KeySamples(shards=0)
-        scratch = Path(tempfile.gettempdir()) if _has_tables(old) or _has_tables(new) else None
+        scratch = Path(tempfile.gettempdir()) if _needs_disk(old) or _needs_disk(new) else None
         with closing(Workspace(new, scratch)) as workspace:
             for name, history in _read_histories(Path(backup), old, new, machine, workspace):
                 _add_keys(samples, old, history)
@@ -163,8 +163,8 @@ def check_upgrade(
             raise CheckFailed(moved)
 
 
-def _has_tables(machine: type[StateMachine] | None) -> bool:
-    return machine is not None and (bool(table_names(machine)) or _has_tables(machine._predecessor))
+def _needs_disk(machine: type[StateMachine] | None) -> bool:
+    return machine is not None and (traits_of(machine).copies_need_disk or _needs_disk(machine._predecessor))
 
 
 def _add_keys(samples: KeySamples, old: type[StateMachine], history: _History) -> None:

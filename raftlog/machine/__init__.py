@@ -28,9 +28,10 @@ Encoding calls:
 
 Running a state machine:
 
-- `tables`: the list of built-in state machines, such as `sessions`, `timer_table`, `outbox` and `groups`.
-- `shard_identity`: the built-in table that passes a shard's numbers to its state machine.
-- `idempotency`: the session table's cache of results by idempotency key.
+- `state_kinds`: the one interface to attributes, tables, a class's own snapshot and files.
+- `builtin`: the built-in state machines, such as sessions and timers.
+- `code`: the sources of a class, and their identity.
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.
+- `taking_over`, `dividing`: carry a state into new code, or into the children of a split.
 """

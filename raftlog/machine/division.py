@@ -8,7 +8,7 @@ own class and of that class's bases, but not for attributes that subclasses add.
 import inspect
 from collections.abc import Collection, MutableMapping
 from itertools import filterfalse
-from typing import TYPE_CHECKING, Any, get_args
+from typing import Any, get_args
 
 from msgspec import inspect as shapes
 
@@ -17,14 +17,12 @@ from raftlog.machine.saving.attributes import saved_type
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import ShardKey, is_key_type, shard_of_key
+from raftlog.machine.state_kinds import access_to, table_names, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.machine.values.nodes import children, unwrapped
 from raftlog.machine.values.type_tree import UnsupportedType, is_table, type_tree
 from raftlog.util.annotations import signature_of
-
-if TYPE_CHECKING:
-    from raftlog.machine.atomic.shards import StoredState
 
 _HOOK = "keep_keys"
 
@@ -53,37 +51,6 @@ class Owns:
 
     def __call__(self, key: ShardKey) -> bool:
         return shard_of_key(key, self._shards) in self._kept
-
-
-def unwrapped_class(machine: type[StateMachine]) -> type[StateMachine]:
-    """Return the class that has the shard keys and marks: the user's class, if a test has wrapped it to observe it."""
-    return getattr(machine, "_wrapped_class", machine)
-
-
-def unwrapped_machine(machine: StateMachine) -> StateMachine:
-    """Return the instance of `unwrapped_class` within a state machine."""
-    while unwrapped_class(type(machine)) is not type(machine):
-        machine = vars(machine)["inner"]
-    return machine
-
-
-def table_names(machine: type[StateMachine]) -> tuple[str, ...]:
-    """Return the attributes of a class that are tables."""
-    return () if (state := unwrapped_class(machine)._state) is None else state.table_names
-
-
-def is_atomic(machine: type[StateMachine]) -> bool:
-    """Return whether a class keeps its attributes as bytes between calls."""
-    return bool(getattr(unwrapped_class(machine), "_raftlog_atomic", False))
-
-
-def stored_state(machine: StateMachine) -> "StoredState | None":
-    """Return the encoded state of an atomic class, or None for any other class."""
-    if not is_atomic(type(machine)):
-        return None
-    from raftlog.machine.atomic.shards import StoredState  # other classes must not import SQLite
-
-    return StoredState(unwrapped_machine(machine))
 
 
 def shard_of_entry(key: Any, shards: int) -> int:
@@ -147,9 +114,7 @@ def keep_keys(machine: StateMachine, owns: Owns) -> None:
     if problem := why_not_divisible(type(machine)):
         raise NotDivisible(problem)
     names, tables = attributes_marked(type(machine), ByKey), table_names(type(machine))
-    if (stored := stored_state(machine)) is not None:
-        for name in filter(tables.__contains__, names):
-            stored.keep_rows(name, owns)
+    access_to(machine).keep_rows(names, owns)
     if machine._state is None:
         _keep_entries(machine, names, owns)
     else:
@@ -161,9 +126,8 @@ def keep_keys(machine: StateMachine, owns: Owns) -> None:
 def skip_foreign_rows(owns: Owns, machine: StateMachine) -> None:
     """Let a new instance skip the rows that `keep_keys` will remove when it restores. This only saves time and disk."""
     kind = unwrapped_class(type(machine))
-    if (stored := stored_state(machine)) is not None and not why_not_divisible(kind):
-        for name in filter(table_names(kind).__contains__, attributes_marked(kind, ByKey)):
-            stored.filter_restored_rows(name, owns)
+    if table_names(kind) and not why_not_divisible(kind):
+        access_to(machine).filter_restored_rows(attributes_marked(kind, ByKey), owns)
 
 
 def _keep_entries(machine: StateMachine, names: list[str], owns: Owns) -> None:

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from msgspec import inspect as shapes
 
-from raftlog.machine.division import unwrapped_class
 from raftlog.machine.method import Call
 from raftlog.machine.serialization import split_call
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import ModelType, children

@@ -10,11 +10,11 @@ from typing import Protocol, TypeVar
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
-from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progress, Setup
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, OldState, Progress, Setup
 from raftlog.node.offload import Offload
 from raftlog.util.text import describe_error
 

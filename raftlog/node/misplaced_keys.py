@@ -9,31 +9,23 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sortedcontainers import SortedSet
 
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Index
-from raftlog.machine.division import (
-    is_atomic,
-    shard_of_entry,
-    stored_state,
-    unwrapped_class,
-    unwrapped_machine,
-)
+from raftlog.machine.division import shard_of_entry
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.split_risks import keyed_attributes
+from raftlog.machine.state_kinds import MisplacedRows, access_to, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import MACHINE, TIMERS
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.state.apply_queue import Applied
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
-
-if TYPE_CHECKING:
-    from raftlog.machine.atomic.shards import MisplacedRows, StoredState
 
 _SMALL: Final = 64
 """The max size of a container without an order of insertion that is checked whole after each command."""
@@ -61,7 +53,6 @@ class MisplacedKeys:
         self._shard, self._shards = (listed.shard, listed.shards) if listed else (0, 0)
         newest = unwrapped_class(queue.applier.class_versions.newest)
         self._names = keyed_attributes(newest) if self._shards > 1 else []
-        self._is_atomic = is_atomic(newest)
         self.is_enabled = bool(self._names)
         self._ends: dict[str, tuple[int, object]] = {}
         """The size and the newest key of each container at its last check."""
@@ -130,18 +121,13 @@ class MisplacedKeys:
                             await self._scan_table(name, rows)
         self._is_scanning = False
 
-    async def _scan_table(self, name: str, rows: "MisplacedRows") -> None:
+    async def _scan_table(self, name: str, rows: MisplacedRows) -> None:
         """Search a table up to its first misplaced key, without pauses, because the file's WAL grows meanwhile."""
         await self._wait_until_idle()
-        if (
-            (stored := self._stored) is None
-            or self._tables().get(name) is not rows
-            or not self._state.may.query
-        ):
+        if self._tables().get(name) is not rows or not self._state.may.query:
             return
-        batches, changes, offload = stored.capture_keys(name), rows.changes, self._context.offload
-        results = (list(filter(rows.is_misplaced, keys)) for keys in batches)
-        while (found := await offload.run(partial(next, results, None))) == []:
+        batches, changes, offload = rows.scan(), rows.changes, self._context.offload
+        while (found := await offload.run(partial(next, batches, None))) == []:
             pass
         await offload.run(batches.close)
         await self._wait_until_idle()
@@ -156,39 +142,28 @@ class MisplacedKeys:
             await asyncio.sleep(_STEP_SECONDS)
 
     @property
-    def _is_migrated(self) -> bool:
-        """False while the attributes belong to an older class, which may key them differently."""
+    def _current_names(self) -> Sequence[str]:
+        """The attributes to check: none while they belong to an older class, which may key them differently."""
         applier = self._queue.applier
-        return type(unwrapped_machine(applier.machine)).version == applier.class_versions.version
-
-    @property
-    def _stored(self) -> "StoredState | None":
-        return stored_state(self._queue.applier.machine) if self._is_atomic and self._is_migrated else None
+        is_migrated = type(unwrapped_machine(applier.machine)).version == applier.class_versions.version
+        return self._names if is_migrated else ()
 
     def _containers(self) -> Iterator[tuple[str, Any]]:
-        machine = unwrapped_machine(self._queue.applier.machine)
-        if not self._is_atomic and self._is_migrated:
-            for name in self._names:
-                if isinstance(container := getattr(machine, name, None), _CONTAINERS):
-                    yield name, container
+        for name, value in access_to(self._queue.applier.machine).live_values(self._current_names).items():
+            if isinstance(value, _CONTAINERS):
+                yield name, value
 
     async def _decode_attributes(self) -> dict[str, Any]:
-        """Return copies of an atomic class's dicts and sets. Decoding may be slow, and may run the user's code."""
-        containers: dict[str, Any] = {}
-        if (stored := self._stored) is not None:
-            decode = partial(self._queue.applier.run_isolated, stored.store.decode_attribute)
-            for name in filter(stored.store.attributes.__contains__, self._names):
-                with suppress(*USER_ERRORS):  # the calls that use the attribute report the error
-                    containers[name] = await self._context.offload.run(
-                        partial(decode, name, stored.store.attributes[name])
-                    )
+        """Return copies of the encoded dicts and sets. Decoding may be slow, and may run the user's code."""
+        applier, containers = self._queue.applier, dict[str, Any]()
+        for name, decode in access_to(applier.machine).decoders(self._current_names).items():
+            with suppress(*USER_ERRORS):  # the calls that use the attribute report the error
+                containers[name] = await self._context.offload.run(partial(applier.run_isolated, decode))
         return {name: each for name, each in containers.items() if isinstance(each, _CONTAINERS)}
 
-    def _tables(self) -> dict[str, "MisplacedRows"]:
-        if (stored := self._stored) is None:
-            return {}
-        names = filter(stored.store.tables.__contains__, self._names)
-        return {name: stored.misplaced_rows(name, self._shard, self._shards) for name in names}
+    def _tables(self) -> dict[str, MisplacedRows]:
+        state = access_to(self._queue.applier.machine)
+        return state.misplaced_rows(self._current_names, self._shard, self._shards)
 
     def _check_tables(self, entries: Sequence[Applied] = ()) -> None:
         for name, rows in self._tables().items():

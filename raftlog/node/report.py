@@ -111,7 +111,7 @@ class NodeReport:
 
     def _table_sizes(self, replica: Replica) -> dict[str, tuple[int, int]]:
         queue = replica.apply_queue
-        sizes = queue.table_watch.sizes if replica.state.may.query else {}
+        sizes = queue.table_watch.state.table_sizes() if replica.state.may.query else {}
         return {} if sizes and self._machines.listed.topology.is_parent(replica.group) else sizes
 
     def _group_measures(self, replica: Replica) -> GroupMeasures:

@@ -16,7 +16,7 @@ from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.context import GroupContext
 from raftlog.node.fork import Forker, ForkFailed
@@ -82,7 +82,7 @@ class StateDigests:
 
     def _needs_fork(self, applier: Applier) -> bool:
         """Return whether capturing the state would block the event loop for too long."""
-        if self._forker is None or isinstance(applier.machine, KeepsFiles):
+        if self._forker is None or not traits_of(type(applier.machine)).can_fork:
             return False
         newest = self._context.wal.snapshots.newest(self._group)
         return newest is not None and newest.size > _MAX_CAPTURED_BYTES
@@ -99,7 +99,7 @@ class StateDigests:
         """Freeze the current state by capture or fork, and compute its digest in the background."""
         forker = None if self._context.runs_state_machine_code else self._forker
         try:
-            if forker is None or isinstance(applier.machine, KeepsFiles):
+            if forker is None or not traits_of(type(applier.machine)).can_fork:
                 digesting = self._in_thread(state_digest(applier, in_parts=in_parts))
             else:
                 digesting = forker.begin(lambda: _encode(state_digest(applier, in_parts=in_parts)()))

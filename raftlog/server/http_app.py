@@ -17,8 +17,8 @@ from raftlog.admin.status import FIGURES, node_values
 from raftlog.client import Client
 from raftlog.client.client import client_of_node
 from raftlog.core.ids import GroupId, NodeId
-from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.protocols import WithholdsEvents
+from raftlog.machine.state_kinds import for_other_threads
 from raftlog.server.access import AccessRole
 from raftlog.server.access.redaction import may_see_arguments, visible_status
 from raftlog.server.access.roles import CLUSTER, Rights

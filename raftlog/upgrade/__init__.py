@@ -9,7 +9,6 @@
 - `moved_keys`: finds a call that the new version of a sharded class sends to another shard.
 - `process_comparison`: the comparison for a starting node, with each version in its own process.
 - `recorded_results`: checks that the old class still gives the acknowledged results.
-- `renamed_attributes`: finds a rename by the snapshot alone, if the old class no longer runs.
 - `source_store`, `recorded_commands`: load the previous class and the commands from the data directory.
 
 Earlier code also runs for real, in a standby and wherever a state is rebuilt outside a node.

@@ -16,6 +16,7 @@ import msgspec
 
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.key_routes import last_of
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, method_name_in
 from raftlog.machine.values.object_fields import field_names
@@ -158,7 +159,7 @@ def state_leaves(
     if isinstance(machine, SqlMachine):
         yield from _tables(machine)
     elif isinstance(machine, Machine):
-        for name in machine._attributes.names:
+        for name in traits_of(type(machine)).attribute_types:
             value = getattr(machine, name, None)
             if name in tables and isinstance(value, dict):
                 with suppress(TypeError):  # no table can hold these keys

@@ -26,11 +26,11 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.applying.old_state import OldCodeUnusable, OldState, Progress, Setup
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, OldState, Progress, Setup
 from raftlog.machine.undo import Undo
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.upgrade.stepping import LocalState, Outcome, Step

@@ -19,14 +19,14 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.old_state import OldCodeUnusable, Setup
-from raftlog.machine.applying.takeover import Takeover
 from raftlog.machine.code.sources import BUNDLED, code_of
 from raftlog.machine.event import Position
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
+from raftlog.machine.taking_over.takeover import Takeover
 from raftlog.machine.undo import Undo
 from raftlog.node.results.expected_results import describe_changes
 from raftlog.upgrade.helper import HelperProcess, HelperState
@@ -176,7 +176,7 @@ class LogReplay:
             self.own.install(self.own.rebuild(pieces(), check_head))
         except SnapshotRefused:
             code = heads[0].deployment.code if heads and heads[0].deployment else None
-            if code is None or self.own.may_run(code) or self._hand_over(code):
+            if code is None or self.own.gate.may_run(code) or self._hand_over(code):
                 raise
         [head] = heads
         self.applied, self.position, self.log_time = head.at, Position(head.at.index + 1), head.log_time
@@ -184,7 +184,7 @@ class LogReplay:
 
     def begin_under(self, code: Code) -> None:
         """Run the entries before the log's first switch under a code, if that is available."""
-        if self.deployment is None and not self.own.code.may_run(code):
+        if self.deployment is None and not self.own.gate.code.may_run(code):
             self._hand_over(code)
 
     def close(self) -> None:
@@ -232,7 +232,7 @@ class LogReplay:
     def _begin(self, entry: Entry, step: Step, commands: Sequence[Command] | None) -> Outcome:
         is_no_op = entry.kind is EntryKind.NO_OP
         if is_no_op and self._stands_in_for is not None and isinstance(record_in(entry), Switch):
-            self.own.checks_code = True
+            self.own.gate.checks_code = True
         while True:
             if step.until is not None and isinstance(self._state, HelperState):
                 self._before_open = _SavedStream(self._folder / _BEFORE_OPEN, self._state.write())
@@ -258,7 +258,7 @@ class LogReplay:
         return outcome
 
     def _follow_no_op(self, entry: Entry, outcome: Outcome) -> None:
-        if self.own.checks_code:
+        if self.own.gate.checks_code:
             self._stands_in_for = None
         self.deployment, self._doubt = outcome.deployment, None
         if entry.payload == MARK:
@@ -272,12 +272,12 @@ class LogReplay:
     def _switch_to(self, code: Code) -> None:
         """Give the state to a code or, failing that, let the caller's class stand in."""
         self._doubt = None
-        if self.own.code.may_run(code):
+        if self.own.gate.code.may_run(code):
             self._move_to(self._own_state)
-            self.own.checks_code, self._stands_in_for = True, None
+            self.own.gate.checks_code, self._stands_in_for = True, None
         elif reason := self._hand_over(code):
             self._move_to(self._own_state)
-            self.own.checks_code, self._stands_in_for = False, code
+            self.own.gate.checks_code, self._stands_in_for = False, code
             self.why_standing_in = "" if self._old_codes is None else f"the old code cannot run: {reason}"
 
     def _hand_over(self, code: Code) -> str:
@@ -299,7 +299,7 @@ class LogReplay:
             if state is not None:
                 state.close()
             return str(error)
-        own.checks_code, self._stands_in_for = True, None
+        own.gate.checks_code, self._stands_in_for = True, None
         return ""
 
     def _move_to(self, state: LocalState | HelperState) -> None:
@@ -317,7 +317,7 @@ class LogReplay:
     def _class_for(self, code: Code) -> type[StateMachine] | None:
         name = self.own.class_versions.name
         matching = (each for each in self._classes if each.name == name and code_of(each).may_run(code))
-        return None if self.own.code.may_run(code) else next(matching, None)
+        return None if self.own.gate.code.may_run(code) else next(matching, None)
 
     def _open_helper(self, code: Code) -> HelperState:
         assert self._old_codes is not None, "helpers are allowed"
@@ -360,9 +360,9 @@ class LogReplay:
                 source.close()
         self.own.install(taken.state)
         if taken.dropped:
-            self._losses[f"{self.own.code} drops or changes {', '.join(taken.dropped)} of {state.code}"] = (
-                None
-            )
+            self._losses[
+                f"{self.own.gate.code} drops or changes {', '.join(taken.dropped)} of {state.code}"
+            ] = None
 
     def foreign_state(self) -> ForeignState | None:
         """Return the state as other code has written it, or None if a class in this process has produced the state.
@@ -372,7 +372,7 @@ class LogReplay:
         assert self._open_step is None, f"entry {self.position.index} is half applied"
         pieces = (
             self._base
-            if self.deployment is not None and not self.own.code.may_run(self.deployment.code)
+            if self.deployment is not None and not self.own.gate.code.may_run(self.deployment.code)
             else None
         )
         if pieces is None and isinstance(self._state, HelperState) and self.applied != NOTHING:
@@ -398,7 +398,7 @@ class LogReplay:
     @property
     def has_own_state(self) -> bool:
         """False while the caller's class holds a state that it has only restored from other code."""
-        return self._state is not self._own_state or self.own.has_own_state
+        return self._state is not self._own_state or self.own.gate.has_own_state
 
     def confirm_state(self) -> None:
         """Note that the caller has verified the current state."""
@@ -436,7 +436,7 @@ class LogReplay:
     @property
     def _standing_in(self) -> str:
         reason = f" ({self.why_standing_in})" if self.why_standing_in else ""
-        return f"{self.own.code} has replayed commands of the code {self._stands_in_for}{reason}"
+        return f"{self.own.gate.code} has replayed commands of the code {self._stands_in_for}{reason}"
 
 
 class _SavedStream:

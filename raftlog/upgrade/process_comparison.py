@@ -13,6 +13,7 @@ import threading
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from decimal import setcontext
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -24,6 +25,7 @@ from raftlog.core.membership import Membership
 from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.key_routes import Route
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.taking_over.renamed_attributes import find_renamed_attribute
 from raftlog.node.replay.file_readers import UnusableFile, read_snapshot
 from raftlog.node.replay.job import MachineSpec
 from raftlog.node.results.expected_results import Mismatch
@@ -34,9 +36,8 @@ from raftlog.upgrade.diff import may_rename
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
 from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced
-from raftlog.upgrade.renamed_attributes import find_renamed_attribute
 from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayRequest
-from raftlog.upgrade.report import describe
+from raftlog.upgrade.report import describe, rename_text
 from raftlog.upgrade.schema import Schema
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.util.process_exit import exit_despite_threads
@@ -407,7 +408,9 @@ class _Version:
         return find_unreproduced(self._replayer.make, recorded, self._directory, self._replayer.folder)
 
     def find_rename(self, snapshot: Manifest) -> str:
-        return find_renamed_attribute(self._replayer.make, snapshot, self._directory, self._replayer.folder)
+        read = partial(read_snapshot, self._directory, snapshot)
+        names = find_renamed_attribute(self._replayer.make, snapshot.group, read, self._replayer.folder)
+        return rename_text(names[0], "", *names[1:]) if names else ""
 
 
 def main() -> None:

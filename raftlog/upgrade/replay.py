@@ -17,7 +17,6 @@ from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
@@ -27,6 +26,7 @@ from raftlog.machine.key_routes import Route, keys_in_state, route_of
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.type_tree import is_native
@@ -165,7 +165,7 @@ class Replayer:
             except ApplyStopped as stop:
                 recording.stopped = str(stop)
                 break
-        recording.has_failed_migration = applier.failed_migration is not None
+        recording.has_failed_migration = applier.migrations.failed is not None
         discard_machine(applier.machine)
         return recording
 
@@ -215,7 +215,7 @@ class Replayer:
         )
         if recorded.membership:
             applier.apply(entry)
-            failed = applier.failed_migration
+            failed = applier.migrations.failed
             return Answer(Kind.OK, {}, "" if failed is None else str(failed))
         self._faults.clear()
         command = Command(0, 0, 0, MACHINE, recorded.version, recorded.body)

@@ -22,6 +22,7 @@ from msgspec import inspect as types
 
 from raftlog.machine.masking import secret_positions
 from raftlog.machine.method import Method
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import TextType
@@ -127,9 +128,10 @@ def schema_of(machine: type[StateMachine]) -> Schema:
         for method in machine_methods(machine).values()
         for wire_id in method.call.ids
     }
-    attributes = {name: _type_of(hint) for name, hint in machine._attributes.saved_types.items()}
+    traits = traits_of(machine)
+    attributes = {name: _type_of(hint) for name, hint in traits.attribute_types.items()}
     events = {kind.__name__: _type_of(kind) for kind in machine.emits}
-    return Schema(machine.name, machine.version, calls, attributes, events, machine._attributes.table_names)
+    return Schema(machine.name, machine.version, calls, attributes, events, traits.sorted_attributes)
 
 
 def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema:

@@ -27,8 +27,8 @@ import msgspec
 from raftlog.core.deployment import Code
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
-from raftlog.machine.code.fingerprint import digest_of, own_fingerprint
-from raftlog.machine.code.sources import Source, code_of, pin_for_good, sources_of
+from raftlog.machine.code.fingerprint import own_fingerprint
+from raftlog.machine.code.sources import Source, code_of, digest_of, pin_for_good, sources_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_file, write_in_steps
 from raftlog.util.stray_files import list_folder

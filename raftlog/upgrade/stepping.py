@@ -12,9 +12,9 @@ from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.code.dependencies import inputs, libraries
 from raftlog.machine.event import Emitted
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.undo import Undo
 
 
@@ -54,7 +54,7 @@ class LocalState:
 
     def __init__(self, applier: Applier) -> None:
         self.applier = applier
-        applier.digests_mark = lambda index: index > applier.checks_digests_after
+        applier.gate.digests_mark = lambda index: index > applier.gate.checks_digests_after
 
     def step(
         self, step: Step, undo: Undo | None = None, commands: Sequence[Command] | None = None
@@ -64,13 +64,13 @@ class LocalState:
         if undo is not None:
             applier.begin_undo(undo)
         if entry is not None:
-            applier.skipped, applier.checks_digests_after = step.skipped, step.checks_digests_after
+            applier.skipped, applier.gate.checks_digests_after = step.skipped, step.checks_digests_after
             try:
                 applier.begin(entry, commands)
             except OtherCode as refusal:
                 return Outcome(next_code=refusal.needed)
             except ReplayDiffers as error:
-                own = applier.digest if applier.marked is None else applier.marked.results
+                own = applier.digest if applier.gate.marked is None else applier.gate.marked.results
                 return Outcome(difference=str(error), results_differ=error.marked.results not in (None, own))
         if step.until is not None:
             return Outcome(applier.advance_to(step.until), applier.emitted, applier.digest)
@@ -80,7 +80,7 @@ class LocalState:
         if step.digests_attributes:
             outcome.attributes = applier.run_isolated(digest_attributes, applier.machine)
         if entry is not None and entry.kind is EntryKind.NO_OP:
-            outcome.marked, outcome.deployment = applier.marked, applier.deployment
+            outcome.marked, outcome.deployment = applier.gate.marked, applier.gate.deployment
         return outcome
 
     def dependencies(self) -> Mapping[str, str]:
@@ -95,5 +95,4 @@ class LocalState:
         return self.applier.write_shared(self.applier.capture())
 
     def close(self) -> None:
-        if isinstance(machine := self.applier.machine, KeepsFiles):
-            machine.remove_scratch_files()
+        discard_machine(self.applier.machine)

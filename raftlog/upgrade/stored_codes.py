@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from raftlog.core.deployment import Code
 from raftlog.core.ids import GroupId, Index
-from raftlog.machine.applying.old_state import OldCodeUnusable, Setup
 from raftlog.machine.code.sources import BUNDLED, pin, sources_of
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
 from raftlog.node.codes import Helper
 from raftlog.upgrade.source_store import can_load_again, find_stored_code, store_dropped
 

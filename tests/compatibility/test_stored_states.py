@@ -19,12 +19,12 @@ from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import HAS_TIMERS, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.builtin.groups import FirstMachine, Groups
 from raftlog.machine.builtin.idempotency import key_alias, key_fields
 from raftlog.machine.builtin.outbox import Declaration, Outbox, outbox_command
 from raftlog.machine.builtin.timer_table import TICK, command_to_fire
+from raftlog.machine.dividing.children import Division
 from raftlog.machine.event import Position
 from raftlog.machine.seal import SealAction, SealChange
 from raftlog.machine.state_machine import GROUPS, MACHINE

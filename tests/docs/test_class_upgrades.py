@@ -56,7 +56,9 @@ def states(world: SimulatedCluster) -> set[tuple[object, ...]]:
         applier = node_of(host)._replicas[0].applier
         machine = applier.machine
         content = b"".join(machine.write(machine.capture()))
-        found.add((type(machine), content, applier.digest, applier.origin, node_of(host).status().fenced))
+        found.add(
+            (type(machine), content, applier.digest, applier.gate.origin, node_of(host).status().fenced)
+        )
     return found
 
 

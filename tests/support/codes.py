@@ -4,7 +4,7 @@ import xxhash
 from msgspec.structs import replace
 
 from raftlog.core.deployment import Code
-from raftlog.machine.applying.old_state import OldCodeUnusable
+from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.node.codes import LocalHelper
 from raftlog.testing.offload import InlineOffload
 

@@ -25,6 +25,9 @@ PROJECT_FILES = {
     "raftlog/transport/peer/__init__.py": "",
     "raftlog/transport/peer/codec.py": "import raftlog.pb.raft_pb2",
     "raftlog/machine/__init__.py": "",
+    "raftlog/machine/atomic.py": "",
+    "raftlog/machine/saving/__init__.py": "",
+    "raftlog/machine/saving/strategy.py": "",
     "raftlog/core/__init__.py": "",
     "raftlog/core/raft.py": "import raftlog.core.state.log, raftlog.core.roles.leader, raftlog.core.roles.follower",
     "raftlog/core/roles/__init__.py": "",
@@ -93,6 +96,7 @@ BREACHES = [
         "import raftlog.core.state.log",
         "raftlog.core.entry -> raftlog.core.state.log (l.2)",
     ),
+    ("raftlog/admin.py", "import raftlog.machine.atomic", "raftlog.admin -> raftlog.machine.atomic (l.2)"),
     ("raftlog/core/sundries.py", "", "not listed as layers:\n\n- raftlog.core.sundries"),
 ]
 """A line that is added to a file, and the linter's expected message."""

@@ -23,8 +23,8 @@ from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.split import Split
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.dividing.children import ChildState, Division
 from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.machine.state_machine import StateMachine
 

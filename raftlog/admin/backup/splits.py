@@ -9,7 +9,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Micros
 from raftlog.core.split import replacing_split
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
+from raftlog.machine.dividing.children import Division
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.seal import Seal
 from raftlog.util.text import describe_error

@@ -19,7 +19,6 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import Index
 from raftlog.core.membership import MembershipAt, decode_membership
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.calls import decode_result, encode_call, is_query
 from raftlog.machine.event import Emitted, Position
@@ -30,6 +29,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, ApplyStopped, StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.machine.undo import Undo
 from raftlog.server.build_info import runtime
 from raftlog.storage.snapshots import Manifest
@@ -370,7 +370,7 @@ class Past(Generic[M]):
         if self._is_deployed:
             has_changed = replay.has_stood_in or replay.is_standing_in or not replay.has_own_state
         elif info.code:  # the snapshot could not be restored, or precedes the first switch
-            has_changed = replay.own.code.id != info.code
+            has_changed = replay.own.gate.code.id != info.code
         else:
             has_changed = replay.own.class_versions.code != info.origin.code
         if not has_changed:
@@ -430,7 +430,7 @@ class Past(Generic[M]):
     def _begin_under_first_code(self) -> None:
         """Run the entries from before an upgraded log's first switch under that switch's code, as the nodes do."""
         replay = self._replay
-        if replay.deployment is None and replay.own.code.id:
+        if replay.deployment is None and replay.own.gate.code.id:
             if (code := next(self.history.switches(replay.applied.index, self._start), None)) is not None:
                 with self._translating_errors():
                     replay.begin_under(code)

@@ -16,7 +16,8 @@ import xxhash
 
 from raftlog.checks.detectors.side_effects import is_user_code
 from raftlog.checks.detectors.tracing import traced
-from raftlog.checks.state_access import attribute_values, is_in_codec
+from raftlog.checks.state_access import is_in_codec
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import StateMachine
 
 _MAX_LINES: Final = 2_000
@@ -103,7 +104,7 @@ def _hashes(values: dict[str, Any], state_of: Callable[[StateMachine], int] | No
     hashed, state = xxhash.xxh3_64(), 0
     for name, value in sorted(values.items()):
         if isinstance(value, StateMachine):  # keep memory addresses here: they are part of the state
-            text = repr([(attribute, _text(item)) for attribute, item in attribute_values(value).items()])
+            text = repr([(attribute, _text(item)) for attribute, item in access_to(value).values().items()])
             with suppress(Exception):  # in the midst of a change
                 state = (
                     state_of(value) if state_of else xxhash.xxh3_64_intdigest(text.encode(errors="replace"))

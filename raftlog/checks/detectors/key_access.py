@@ -5,15 +5,15 @@ The containers are replaced by subclasses, which user code could notice. So only
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from itertools import takewhile
 from operator import eq
 from typing import Any, Final
 
-from raftlog.machine.division import stored_state
 from raftlog.machine.shard_key import has_shard_tag
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.values.type_tree import is_table
 
 _ONE_KEY: Final = frozenset((
@@ -68,9 +68,8 @@ _current = ContextVar[KeyAccess | None]("key access", default=None)
 @contextmanager
 def watching_keys(machine: Any, names: Sequence[str]) -> Iterator[KeyAccess]:
     """Record how a block uses these attributes of a disposable state machine."""
-    stored = stored_state(machine)
-    encoded = [name for name in names if stored and name not in stored.store.tables]
-    live = [name for name in names if name not in encoded]
+    state = access_to(machine)
+    live = state.live_values(names)
     for name in live:
         container = getattr(machine, name, None)
         is_container = isinstance(container, dict | Set) or is_table(type(container))
@@ -78,34 +77,23 @@ def watching_keys(machine: Any, names: Sequence[str]) -> Iterator[KeyAccess]:
             setattr(machine, name, _watched(container))
     token = _current.set(access := KeyAccess({name: getattr(machine, name, None) for name in live}))
     try:
-        with _watching_decoded(stored.store, encoded) if stored else nullcontext():
+        with state.intercept_codecs(partial(_decode_watched, names), partial(_unrecorded, _encode_unwatched)):
             yield access
     finally:
         _current.reset(token)
 
 
-@contextmanager
-def _watching_decoded(store: Any, names: Sequence[str]) -> Iterator[None]:
-    """Watch the containers that an atomic class decodes for a call, until the class encodes them again."""
-    decode, encode = store.decode_attribute, store.encode_attribute
+def _decode_watched(names: Sequence[str], decode: Callable[..., Any], name: str, data: bytes) -> Any:
+    """Watch a container that is decoded for a call, until it is encoded again."""
+    value = decode(name, data)
+    if name in names and isinstance(value, dict | Set) and (access := _current.get()) is not None:
+        access.containers.append((name, value := _watched(value)))
+    return value
 
-    def decode_watched(name: str, data: bytes) -> Any:
-        value = decode(name, data)
-        if name in names and isinstance(value, dict | Set) and (access := _current.get()) is not None:
-            access.containers.append((name, value := _watched(value)))
-        return value
 
-    def encode_unwatched(name: str, value: Any, is_strict: bool = False) -> Any:
-        is_watched = "_is_watched" in vars(type(value))
-        return encode(
-            name, _as_instance_of(type(value).__bases__[0], value) if is_watched else value, is_strict
-        )
-
-    store.decode_attribute, store.encode_attribute = decode_watched, partial(_unrecorded, encode_unwatched)
-    try:
-        yield
-    finally:
-        del store.decode_attribute, store.encode_attribute
+def _encode_unwatched(encode: Callable[..., bytes], name: str, value: Any, is_strict: bool = False) -> bytes:
+    is_watched = "_is_watched" in vars(type(value))
+    return encode(name, _as_instance_of(type(value).__bases__[0], value) if is_watched else value, is_strict)
 
 
 def _key_of_range(start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False) -> Any:

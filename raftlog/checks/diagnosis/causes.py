@@ -23,11 +23,11 @@ from raftlog.checks.replay import (
     state_chunks,
     users_machine,
 )
-from raftlog.checks.state_access import check_storable, is_atomic
 from raftlog.core.entry import Entry
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.result import Result
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.upgrade.flatten import LENGTH
 
@@ -88,10 +88,7 @@ class CauseFinder:
 
         def fails(machine: StateMachine) -> int:
             try:
-                if is_atomic(machine):
-                    check_storable(machine)
-                else:
-                    self._make().restore(state_chunks(machine), machine.version)
+                access_to(machine).check_savable(self._make)
             except Exception:  # noqa: BLE001 - whatever the user's capture or restore raises
                 return 2
             return 1

@@ -31,11 +31,12 @@ from raftlog.checks.replay import (
     outcome_of,
     subclass_for,
 )
-from raftlog.checks.state_access import attribute_values, is_in_codec
+from raftlog.checks.state_access import is_in_codec
 from raftlog.core.entry import Entry
 from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.result import Result
 from raftlog.machine.serialization import split_call
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.upgrade.flatten import LENGTH, Leaves, leaves
@@ -131,7 +132,7 @@ def state_leaves(machine: StateMachine) -> Leaves:
             return state
         return {
             place: text
-            for name, value in attribute_values(machine).items()
+            for name, value in access_to(machine).values().items()
             for place, text in leaves(value, name)
         }
     return {}

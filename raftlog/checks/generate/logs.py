@@ -30,12 +30,13 @@ from raftlog.checks.formatting import call_text
 from raftlog.checks.generate.calls import CallGenerator, decode_call
 from raftlog.checks.generate.values import MAX_CONSTANT, leaves_of
 from raftlog.checks.replay import encoded_state, outcome_of, stepped_factory, users_machine
-from raftlog.checks.state_access import attribute_values, is_unstorable, read_states
+from raftlog.checks.state_access import is_unstorable
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.errors import MachineError
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import map_deep, split_call
+from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
 from raftlog.util.worker.fork import run_in_fork
@@ -101,9 +102,7 @@ class Coverage(msgspec.Struct):
         commands = [method for method in machine_methods(machine).values() if not method.call.is_query]
         never_succeeded = [method.call.where for method in commands if method.name not in self.answered]
         errors = {error.__name__ for method in commands for error in method.errors}
-        if machine._raftlog_atomic:
-            errors.discard("TableLimitExceeded")  # raftlog declares it
-        never_raised = sorted(errors - self.raised.keys())
+        never_raised = sorted(errors - traits_of(machine).implicit_errors - self.raised.keys())
         return [
             *([f"never returned a value: {', '.join(never_succeeded)}"] if never_succeeded else []),
             *([f"never raised: {', '.join(never_raised)}"] if never_raised else []),
@@ -286,8 +285,8 @@ class _LogBuilder:
                     _count(self._log.reached.raised, type(method.call.decode_error(result.body)).__name__)
         if self._errors or self._counter.steps > _MAX_LOG_STEPS:
             raise _EndOfLog
-        values = read_states([self._machine], partial(attribute_values, self._machine))
-        self._times.add_state(values, START + time)
+        state = access_to(self._machine)
+        self._times.add_state(state.read(state.values), START + time)
 
     def _snapshot(self) -> bytes | None:
         try:

@@ -11,11 +11,11 @@ from msgspec import inspect as types
 from sortedcontainers import SortedList
 
 from raftlog.checks.generate.values import MAX_CONSTANT, KnownValues, ValueGenerator
-from raftlog.machine.division import stored_state
 from raftlog.machine.method import Call
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import ShardKey, is_key_type
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.nodes import classes_of
 from raftlog.machine.values.object_fields import field_names
@@ -36,8 +36,7 @@ def calls_for(
     The methods take turns, so a caller may stop at any point.
     """
     random = Random(0)
-    stored = stored_state(machine)
-    roots = [machine] if stored is None else stored.sample(_ENTRIES_PER_CONTAINER)
+    roots = access_to(machine).sample(_ENTRIES_PER_CONTAINER)
     entries = [list(islice(_scalars(entry), _VALUES_PER_ENTRY)) for root in roots for entry in _sample(root)]
     entries += [[key] for key in keys[-_ENTRIES_PER_CONTAINER:]]
     random.shuffle(entries)

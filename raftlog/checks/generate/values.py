@@ -22,8 +22,8 @@ import msgspec
 from msgspec import inspect as types
 
 from raftlog.checks.generate.patterns import matching_text
-from raftlog.checks.state_access import attribute_values
 from raftlog.machine.inheritance import as_written
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import fields_of_class, is_root_model, rules_of
 from raftlog.machine.values.nodes import JsonType, PydanticClass, TextType, Validated, classes_of
@@ -467,10 +467,10 @@ def _usable(values: Iterable[object]) -> Iterator[object]:
 
 def _initial_keys(machine: Machine) -> Iterator[object]:
     """Yield a few keys of each dict and table, and the parts of a table's compound keys."""
-    values = attribute_values(machine)
-    yield from _keys(values)
-    for name in machine._state.table_names if machine._state else ():
-        yield from leaves_of([key for key in values[name] if not isinstance(key, str | int | bytes)])
+    state = access_to(machine)
+    yield from _keys(state.values())
+    for keys in state.sample_row_keys():
+        yield from leaves_of([key for key in keys if not isinstance(key, str | int | bytes)])
 
 
 def _keys(state: Mapping[str, object]) -> Iterator[object]:

@@ -2,18 +2,16 @@
 
 - `applier`: `Applier`, the entry point.
 - `command_runner`: runs the commands of one entry in time slices.
+- `query_runner`, `command_checks`: answer queries, and validate commands before they enter the log.
+- `code_gate`: follows deployments and marks, and refuses the entries of other code.
+- `entry_clock`, `migrations`, `sealing`: what an entry does to the time, the versions and the seal.
 - `faults`: decides whether an exception becomes a result or stops the replica.
 - `isolation`: gives the user's code the same interpreter settings on every thread.
 - `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
 - `mistyped_fields`, `state_search`: undo such an update if a command leaves its mistyped value in the state.
 - `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
-- `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.
-- `group_state`, `snapshot_check`: restore a snapshot, and verify a new one.
-- `takeover`, `table_takeover`, `stored_names`: restore a snapshot of other code, and check that nothing is lost.
+- `class_versions`: which version of the user's class runs.
+- `group_state`, `snapshot_check`: write and restore a snapshot, and verify a new one.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
-- `atomic_access`: reads an atomic state from other threads, and deletes the files of discarded states.
-- `children`: divides the state into the first snapshots of a split's children.
-- `workspace`: holds the copies and snapshots that a division needs, in memory or in files.
-- `handler_modules`, `class_warnings`: find handlers that would not run, and other mistakes that would show late.
-- `dependencies`: the libraries, variables and files that a class uses.
+- `class_warnings`: finds mistakes in a class that would show late.
 """

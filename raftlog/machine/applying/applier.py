@@ -1,17 +1,15 @@
-"""`Applier`, which applies a group's committed entries in order, and `CommandChecks`, which validates new commands.
+"""`Applier`, which applies a group's committed entries in order.
 
 A node has one `Applier` for each group. Tests of state machines and the simulator create their own to replay logs.
-The applier tracks the applied index and a running digest, answers queries, and writes and restores snapshots.
-`CommandRunner` runs the individual commands.
+The applier owns the applied index and the running digest, and passes each entry to the parts that it concerns.
 """
 
 import struct
-import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import attrgetter
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import TypeVar
 
 import msgspec
 import xxhash
@@ -19,92 +17,71 @@ import xxhash
 from raftlog.core.deployment import (
     MARK,
     Code,
-    Deployment,
-    Marked,
-    Record,
-    Switch,
-    deployment_after,
     record_in,
 )
-from raftlog.core.digests import Origin
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import GroupList
-from raftlog.core.ids import META_GROUP, NOTHING, ClusterId, EntryId, GroupId, Index, Micros
+from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
 from raftlog.core.versions import (
     BEGINS_HISTORY,
-    COMPARES_MIGRATIONS,
-    COMPOSES_STATE,
-    DROPS_EXPIRED_DATA,
-    FILLS_DEFAULTS,
-    KEEPS_EFFECTS,
-    KEEPS_TIME,
     LEVEL,
-    SHARES_FILES,
     Versions,
 )
-from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, TAKES_EFFECT, CommandRunner
-from raftlog.machine.applying.default_dicts import remove_added_keys
+from raftlog.machine.applying.code_gate import CodeGate
+from raftlog.machine.applying.command_checks import CommandChecks
+from raftlog.machine.applying.command_runner import TAKES_EFFECT, CommandRunner
+from raftlog.machine.applying.entry_clock import EntryClock
 from raftlog.machine.applying.faults import (
     CallInterrupted,
     FaultReport,
-    OtherCode,
-    QueryCancelled,
-    ReplayDiffers,
     Running,
     SlowCommand,
     may_be_local,
 )
-from raftlog.machine.applying.group_state import RestoredState, StateView, rebuild
+from raftlog.machine.applying.group_state import (
+    RestoredState,
+    StateView,
+    initial_state,
+    rebuild,
+    write_state,
+    write_with_files,
+)
 from raftlog.machine.applying.isolation import Isolation
-from raftlog.machine.applying.state_parts import digest_for_mark, digest_of_state, snapshot_version
+from raftlog.machine.applying.migrations import Migrations
+from raftlog.machine.applying.query_runner import QueryRunner
+from raftlog.machine.applying.sealing import Sealing
+from raftlog.machine.applying.state_parts import digest_of_state, snapshot_version
 from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.builtin.sessions import SessionLimits, Sessions
 from raftlog.machine.builtin.tables import Tables
 from raftlog.machine.builtin.timer_table import Timers
-from raftlog.machine.code.sources import code_of, serializer_of
-from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.event import Emitted, Position
-from raftlog.machine.leader_view import LeaderView
-from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import CheckpointAt, KeepsFiles, KeepsTimes, LogClock, SharesFiles
-from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
+from raftlog.machine.protocols import CheckpointAt, KeepsFiles
+from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.strategy import ComposedState, unsaved_attributes
+from raftlog.machine.saving.strategy import unsaved_attributes
 from raftlog.machine.saving.stream_format import (
     FORMAT,
     MAGIC,
-    WITH_FILES,
-    FailedMigration,
     SnapshotHead,
-    write_stream,
 )
-from raftlog.machine.seal import Seal, SealAction, SealChange
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.seal import Seal
+from raftlog.machine.state_kinds import for_other_threads
 from raftlog.machine.state_machine import (
     GROUPS,
     MACHINE,
-    SESSIONS,
-    AnswerBeside,
-    AnswerLater,
     ApplyStopped,
     StateMachine,
 )
 from raftlog.machine.timer_requests import TimerChange
-from raftlog.machine.typed_machine import Machine
 from raftlog.machine.undo import Undo
 from raftlog.machine.values.cache_costs import CacheCosts
-from raftlog.util.text import describe_error
-
-_UPGRADE_RETRY_AFTER: Micros = 100_000
-"""How long a client should wait before it retries a command that needs an upgraded node."""
-
 
 R = TypeVar("R")
+T = TypeVar("T")
 
-_BAD_COMMAND = Kind.BAD_COMMAND
 _NEW_HISTORY_WINDOW = 1_000
 """Entries after a restore within which a rise of the feature level still calls `StateMachine.begin_history`. A later
 rise is the upgrade of a cluster that an earlier release restored, and must not fence its clients."""
@@ -123,8 +100,7 @@ class Applier:
 
     - `applied.index`, `applied.term` and `log_time` never decrease, except through `restore` or `reset`.
     - Equal logs give an equal `digest` on every replica.
-    - Once the log has named its code, an entry begins only under that code, and only if the state has the digests
-      that the log holds. Every way of building a state passes `begin`, so this is the only place that decides it.
+    - An entry begins only if `gate` admits it.
     - After `ApplyStopped` the state may be half changed, so only `restore` and `reset` are allowed. `OtherCode` and
       `ReplayDiffers` leave the state as it was.
     """
@@ -135,20 +111,8 @@ class Applier:
     """The log time of the last applied entry."""
     digest: int
     """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged."""
-    versions: Versions
-    """The feature level and command version in force after the last applied entry."""
-    origin: Origin
-    """The source hash of the code that produced this state, and a hash of all earlier changes of that code."""
-    deployment: Deployment | None
-    """The code in force after the last applied entry; None until the log has named one."""
-    marked: Marked | None
-    """The digests at the last mark that this state has passed."""
-    _clock_offset: Micros
-    """The sum of the gaps in log time between leaders, which `Context.monotonic` excludes."""
     _entry: Entry | None
     """The entry that is partly applied, if any."""
-    failed_migration: FailedMigration | None
-    """The failed migration that keeps an older class of the state machine running, if any."""
     unsaved: Sequence[str]
     """The attributes of the state machine that the last capture omitted; see `unsaved_attributes`."""
     may_have_diverged: bool
@@ -199,21 +163,15 @@ class Applier:
         self.checks = CommandChecks(self._machine_of, self.class_versions)
         self.cache_costs = CacheCosts(clock)
         isolation = self._isolation = Isolation(
-            self.class_versions.newest, lambda: self.versions.level, self.cache_costs
+            self.class_versions.newest, lambda: self.migrations.versions.level, self.cache_costs
         )
-        self.first_versions = self.versions = versions or Versions(LEVEL, self.class_versions.version)
+        self.first_versions = versions or Versions(LEVEL, self.class_versions.version)
         """The versions in force before the first entry."""
         self.skipped = tuple(skipped)
         """The commands that operators have voted to skip."""
-        self._code = code
-        self.checks_code = checks_code
-        """Whether entries of other code are refused."""
-        self.checks_digests_after: Index = 0 if checks_code else sys.maxsize
-        """The index up to which the state may differ from the log's digests."""
-        self.digests_mark: Callable[[Index], bool] = lambda index: index > self.checks_digests_after
-        """Returns whether to digest the whole state at a mark. If not, only the running digest is checked there."""
+        self.gate = CodeGate(self.class_versions.newest, code, checks_code=checks_code)
         self._limits = limits
-        self._group = group
+        self.group = group
         self._runner = CommandRunner(
             self.class_versions,
             group,
@@ -226,14 +184,17 @@ class Applier:
         )
         self.max_durations = self._runner.max_durations
         """The longest recent duration of each command, by method name."""
-        self._on_fault = on_fault
-        self.explains_faults = False
-        """Whether the result of a query names its undeclared exception."""
+        self.leader_view = self._runner.leader_view
+        """The hints that the node and the state machine exchange. The object outlives a replaced state."""
+        self.log_clock = self._runner.log_clock
+        """The time of the last applied entry, for state machines that are a `ReadsLogClock`."""
+        self.queries = QueryRunner(self._runner, isolation, self.checks, lambda: self.applied.index)
+        self._clock = EntryClock(self._runner)
+        self.migrations = Migrations(
+            self.class_versions, self._runner, self._clock, self.first_versions, self._digest_failed_migration
+        )
+        self._sealing = Sealing(self.class_versions, self._runner, self._clock, self.migrations)
         self._is_applying = False
-        self.query_count = 0
-        """The number of queries that have begun."""
-        self._running_query: bytes | None = None
-        self._migrating = False
         self.reset()
         isolation.run(self._capture_machine)  # refuse a state that no snapshot can hold now, not after hours
 
@@ -245,38 +206,14 @@ class Applier:
         """
         if self.stopped is not None and isinstance(self.machine, KeepsFiles):
             self.machine.remove_scratch_files()
-        machine = self._isolation.run(self.class_versions.new_machine, self.first_versions.command_version)
-        origin = Origin(self.class_versions.code)
         self.install(
-            RestoredState(
-                tables=Tables(self._limits),
-                machine=machine,
-                at=NOTHING,
-                log_time=0,
-                digest=0,
-                versions=self.first_versions,
-                origin=origin,
-            )
+            self._isolation.run(initial_state, self.class_versions, self.first_versions, self._limits)
         )
 
     @property
-    def group(self) -> GroupId:
-        """The group whose log is applied."""
-        return self._group
-
-    @property
-    def code(self) -> Code:
-        """The identity of this applier's class."""
-        return self._code or code_of(self.class_versions.newest)
-
-    def may_run(self, code: Code | None) -> bool:
-        """Return whether this applier may run the entries of a code. None stands for a log that names no code."""
-        return code is None or not self.checks_code or self.code.may_run(code)
-
-    @property
-    def has_own_state(self) -> bool:
-        """False for a state that was restored from other code, until the switch to this applier's code is applied."""
-        return self._has_own_state
+    def versions(self) -> Versions:
+        """The feature level and command version in force after the last applied entry."""
+        return self.migrations.versions
 
     @property
     def rolled_back(self) -> Sequence[int]:
@@ -303,11 +240,6 @@ class Applier:
     def machine(self) -> StateMachine:
         """The user's state machine. Callers must not change it."""
         return self._runner.machine
-
-    @property
-    def leader_view(self) -> LeaderView:
-        """The hints that the node and the state machine exchange. The object outlives a replaced state."""
-        return self._runner.leader_view
 
     @property
     def dropped_bytes(self) -> int:
@@ -364,8 +296,8 @@ class Applier:
 
     def skip_to(self, at: EntryId, log_time: Micros, *, sealed_by: ClusterId | None) -> None:
         """Skip the entries up to a split's seal, which are lost. Only for the initial state of a new cluster."""
-        self.applied = at
-        self._set_log_time(log_time)
+        self.applied, self.log_time = at, log_time
+        self._clock.set(log_time)
         if sealed_by is not None:
             self._runner.seal = Seal(sealed_by, 0, at, log_time, self.versions, self.versions.command_version)
 
@@ -376,11 +308,6 @@ class Applier:
         """
         self._runner.isolated = partial(self._isolation.run_alone, run)
         self._isolation.has_exact_depth = False
-
-    @property
-    def log_clock(self) -> LogClock:
-        """The time of the last applied entry, for state machines that are a `ReadsLogClock`."""
-        return self._runner.log_clock
 
     def begin_undo(self, undo: Undo) -> None:
         """Let `undo` record or supply the ids of all further commands. Only for point-in-time recovery."""
@@ -399,17 +326,17 @@ class Applier:
     @property
     def running(self) -> Running | None:
         """The command or query that is running now, if any. Safe to read from another thread."""
-        if self._running_query is not None:
-            return Running(0, self.query_count)
+        if self.queries.running is not None:
+            return Running(0, self.queries.count)
         return Running(self.applied.index + 1, len(self._runner.results)) if self._is_applying else None
 
     @property
     def running_text(self) -> str:
         """A description of the running command, query or migration; empty if nothing is running."""
-        query, commands, ordinal = self._running_query, self._runner.commands, len(self._runner.results)
+        query, commands, ordinal = self.queries.running, self._runner.commands, len(self._runner.results)
         if query is not None:
             return f"query {self._runner.machine.method_of(query)}"
-        if self._migrating:
+        if self.migrations.is_running:
             return f"the migration of {self.class_versions.name}"
         if ordinal >= len(commands):
             return ""
@@ -441,35 +368,23 @@ class Applier:
             ApplyStopped: the entry's payload is malformed.
         """
         runner = self._runner
-        assert runner.stopped is None, f"group {self._group} has stopped applying: {runner.stopped}"
+        assert runner.stopped is None, f"group {self.group} has stopped applying: {runner.stopped}"
         assert self._entry is None, f"entry {entry.id} begins while {self._entry} is half applied"
-        assert entry.group == self._group, (
-            f"entry {entry.id} of group {entry.group} came to group {self._group}"
+        assert entry.group == self.group, (
+            f"entry {entry.id} of group {entry.group} came to group {self.group}"
         )
         assert entry.index == self.applied.index + 1, f"entry {entry.id} came after {self.applied}"
         assert entry.term >= self.applied.term, f"the term falls from {self.applied} to {entry.id}"
         assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
-        if entry.kind is EntryKind.NO_OP or not self._has_own_state:
-            self._admit(entry)
-        context = runner.context
-        # Log time only measures a duration within one term. Across terms the difference comes from two hosts'
-        # clocks, so the gap must not expire sessions, leases or timers.
-        if runner.seal is not None:
-            pass  # lifting the seal skips its whole duration
-        elif entry.term == self.applied.term:
-            runner.sessions.time += entry.log_time - self.log_time
-            if self.versions.level >= DROPS_EXPIRED_DATA:  # results may contain data that was deleted since
-                runner.sessions.keys.remove_expired(runner.sessions.time)
-        elif self.applied.index:
-            self._skip_time(entry.log_time - self.log_time)
-        context.left_out = self._clock_offset
-        context.index = entry.index
-        context.log_time = runner.log_clock.log_time = entry.log_time
-        runner.log_clock.monotonic = entry.log_time - self._clock_offset
+        if entry.kind is EntryKind.NO_OP or not self.gate.has_own_state:
+            self.gate.admit(entry, self._decode(record_in, entry), self.digest)
+        self._clock.advance(
+            entry, self.applied, entry.log_time - self.log_time, self.migrations.versions.level
+        )
         if entry.kind is not EntryKind.COMMANDS:
             commands = ()
         elif commands is None:
-            commands = self._decode(entry)
+            commands = self._decode(decode_commands, entry.payload)
         self._entry = entry
         # Reset what the runner collects per entry.
         runner.may_have_diverged = False
@@ -482,65 +397,6 @@ class Applier:
             runner.timer_changes = []
         if runner.event_buffer.size:
             runner.event_buffer.clear()
-
-    def _admit(self, entry: Entry) -> None:
-        """Check an entry against the code and the digests that the log names, and adopt what the entry changes."""
-        try:
-            record = record_in(entry)
-        except ValueError as error:
-            self._runner.stopped = ApplyStopped(entry.index, 0, "payload", error)
-            raise self._runner.stopped from error
-        if record is not None:
-            self._check_digests(entry.index, record)
-        deployment = self.deployment
-        if isinstance(record, Switch):
-            deployment = deployment_after(deployment, entry, record)
-        elif record is not None and deployment is not None:
-            deployment = msgspec.structs.replace(deployment, surroundings=record.surroundings)
-        if deployment is self.deployment and self._has_own_state:
-            return
-        if deployment is not None and not self.may_run(deployment.code):
-            raise OtherCode(entry.index, deployment.code, self.code)
-        self._set_deployment(deployment)
-
-    def _check_digests(self, index: Index, record: Record) -> None:
-        if (logged := record.marked) is None or logged.index <= self.checks_digests_after:
-            return
-        # A state that was restored at the mark has no digest of the code that wrote it.
-        own = Marked(self.applied.index, self.digest) if self.marked is None else self.marked
-        if own.difference(logged):
-            raise ReplayDiffers(index, record, own)
-
-    def _set_deployment(self, deployment: Deployment | None) -> None:
-        self.deployment = deployment
-        self._has_own_state = deployment is None or self.may_run(deployment.code)
-        # Each entry now runs under one code on all replicas, so their states are comparable whatever came before.
-        if deployment is not None and deployment.code.id and self.origin != self.deployed_origin:
-            self.origin = self.deployed_origin
-
-    @property
-    def deployed_origin(self) -> Origin:
-        """The origin of the states of a user's class, once the log has named its code."""
-        return Origin(serializer_of(self.class_versions.newest) + 1)
-
-    def _mark(self) -> None:
-        index, deployment = self.applied.index, self.deployment
-        is_users = deployment is not None and bool(deployment.code.id)
-        state = digest_for_mark(self.machine)() if is_users and self.digests_mark(index) else None
-        self.marked = Marked(index, self.digest, state, serializer_of(self.class_versions.newest))
-
-    def _skip_time(self, gap: Micros) -> None:
-        """Exclude a span of log time from all durations."""
-        runner = self._runner
-        if isinstance(runner.machine, KeepsTimes):
-            runner.machine.shift_times(gap)
-        if self.versions.level >= KEEPS_TIME:
-            self._clock_offset += gap
-            runner.tables.timers.left_out = self._clock_offset
-
-    def _set_log_time(self, log_time: Micros) -> None:
-        self.log_time = self._runner.log_clock.log_time = log_time
-        self._runner.log_clock.monotonic = log_time - self._clock_offset
 
     def advance(self, deadline: Micros | None = None) -> list[Result] | None:
         """Run commands of the current entry until the entry ends or the deadline passes; at least one command runs.
@@ -592,28 +448,11 @@ class Applier:
                 raise runner.stop(commands[ordinal], ordinal, error) from error
             finally:
                 self._is_applying = False
-        elif entry.kind is not EntryKind.COMMANDS and self._begins_history(entry):
+        elif entry.kind is not EntryKind.COMMANDS and _begins_history(entry, self.versions.level):
             runner.context.version = self.versions.command_version
             runner.begin_history()
         self._finish(entry, results)
         return results
-
-    def _begins_history(self, entry: Entry) -> bool:
-        """Return whether `StateMachine.begin_history` is due at this entry.
-
-        The call is due at the first entry of a new history or, if the feature level was too low then, at the entry
-        that raises the level.
-        """
-        if self.versions.level >= BEGINS_HISTORY:
-            return entry.begins_history
-        if entry.kind is not EntryKind.MEMBERSHIP:
-            return False
-        membership = decode_membership(entry.payload)
-        history_start = membership.new_history_at
-        return (
-            0 < history_start <= entry.index < history_start + _NEW_HISTORY_WINDOW
-            and membership.versions.level >= BEGINS_HISTORY
-        )
 
     def _finish(self, entry: Entry, results: list[Result]) -> None:
         """Fold the entry and its effects into the digest, and mark the entry as applied."""
@@ -642,131 +481,46 @@ class Applier:
         runner.commands = ()
         if entry.kind is EntryKind.MEMBERSHIP:
             level = self.versions.level
-            self._change_versions(decode_membership(entry.payload).versions)
-            self._repair_timers(level)
+            self.migrations.adopt(decode_membership(entry.payload).versions, entry.index)
+            self.migrations.repair_timers(level, entry)
         elif (change := runner.seal_change) is not None:
             runner.seal_change = None
-            self._change_seal(change)
+            self._sealing.change(change, entry)
         elif entry.kind is EntryKind.NO_OP and entry.payload == MARK:
-            self._mark()
-        elif self.failed_migration is not None and self.seal is None:
-            if self.deployment is not None and self.deployment.since == entry.index:
-                self._migrate(self.versions)  # the new code may have corrected the migration
-
-    def _repair_timers(self, previous_level: int) -> None:
-        """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""
-        if previous_level < KEEPS_EFFECTS <= self.versions.level and self.seal is None:
-            context = self._runner.context  # a migration may just have replaced the context
-            context.index, context.log_time = self.applied.index, self.log_time
-            context.left_out, context.version = self._clock_offset, self.versions.command_version
-            self._runner.repair_timers()
-
-    def _change_seal(self, change: SealChange) -> None:
-        runner, seal, versions = self._runner, self.seal, self.versions
-        if seal is None:
-            if change.action is SealAction.SEAL and not runner.tables.why_not_sealable():
-                runner.seal = Seal(
-                    change.cluster,
-                    change.attempt,
-                    self.applied,
-                    self.log_time,
-                    versions,
-                    versions.command_version,
-                )
-        elif (seal.cluster, seal.attempt) != (change.cluster, change.attempt) or seal.is_released:
-            return
-        elif change.action is SealAction.LIFT:
-            runner.seal = None
-            self._skip_time(self.log_time - seal.log_time)
-            self._set_log_time(self.log_time)
-            self._change_versions(Versions(versions.level, seal.command_version))
-            self._repair_timers(seal.versions.level)
-        elif change.action is SealAction.RELEASE:
-            runner.seal = msgspec.structs.replace(seal, is_released=True)
-            runner.replace_tables(runner.tables.after_split(of_child=False))
-            runner.replace_machine(self.class_versions.new_machine(versions.command_version), versions.level)
-            self._change_versions(Versions(versions.level, seal.command_version))
+            self.gate.mark(entry.index, self.digest, runner.machine)
+        elif self.migrations.failed is not None and self.seal is None:
+            if self.gate.deployment is not None and self.gate.deployment.since == entry.index:
+                self.migrations.migrate(entry.index)  # the new code may have corrected the migration
 
     def rewind_as_child(self, group: GroupId) -> None:
         """Turn a copy of a parent's state into the undivided first state of a child, at the entry of the seal."""
         if (seal := self.seal) is not None:
-            assert not seal.is_released, f"group {self._group} has released its state"
-            self.applied, self.versions = seal.at, seal.versions
-            self._set_log_time(seal.log_time)
-        if self.deployment is not None:  # the switch may have followed the seal
-            since = min(self.deployment.since, self.applied.index)
-            self.deployment = msgspec.structs.replace(self.deployment, since=since)
-        self._group = group
+            assert not seal.is_released, f"group {self.group} has released its state"
+            self.applied, self.log_time, self.migrations.versions = seal.at, seal.log_time, seal.versions
+            self._clock.set(seal.log_time)
+        self.gate.rewind(self.applied.index)
+        self.group = group
         self._runner.seal = None
         self._runner.replace_tables(self.tables.after_split(of_child=True))
 
-    def _change_versions(self, versions: Versions) -> None:
-        """Adopt the versions of a new membership, and migrate to a newer class of the state machine if one is due."""
-        if (seal := self.seal) is not None and not seal.is_released:
-            self._runner.seal = msgspec.structs.replace(seal, command_version=versions.command_version)
-            versions = Versions(versions.level, self.versions.command_version)
-        previous, self.versions = self.versions, versions
-        self._runner.set_level(versions.level)
-        if versions.command_version != previous.command_version:
-            self._migrate(versions)
+    def _digest_failed_migration(self, error: BaseException) -> None:
+        self.digest = xxhash.xxh3_64_intdigest(b"migrate", self.digest)
+        self.may_have_diverged |= may_be_local(error)
 
-    def _migrate(self, versions: Versions) -> None:
-        self._migrating = True
-        migrate: Callable[..., StateMachine] = self.class_versions.migrate
-        if self._runner.mistyped is not None:
-            migrate = partial(
-                self._runner.mistyped.run, self.class_versions.class_at(versions.command_version), migrate
-            )
+    def _decode(self, decode: Callable[[T], R], encoded: T) -> R:
         try:
-            machine = migrate(self.machine, versions.command_version, versions.level)
-        except (MemoryError, LocalFailure, CallInterrupted) as error:
-            self._runner.stopped = ApplyStopped(
-                self.applied.index, 0, f"{self.class_versions.name}.migrate", error
-            )
-            raise self._runner.stopped from error
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - all replicas fail, and keep the old class
-            self._record_failed_migration(versions, error)
-            return
-        finally:
-            self._migrating = False
-        self.failed_migration = None
-        if machine is not self._runner.machine:
-            self._runner.replace_machine(machine, versions.level)
-
-    def _record_failed_migration(self, versions: Versions, error: BaseException) -> None:
-        index = self.applied.index
-        self.failed_migration = FailedMigration(versions.command_version, index, describe_error(error))
-        if versions.level >= COMPARES_MIGRATIONS:  # the migration may have failed on this replica only
-            self.digest = xxhash.xxh3_64_intdigest(b"migrate", self.digest)
-            self.may_have_diverged |= may_be_local(error)
-        self._on_fault(
-            FaultReport(index, None, f"{self.class_versions.name}.migrate", error, has_caller=False)
-        )
-
-    def _decode(self, entry: Entry) -> tuple[Command, ...]:
-        try:
-            return decode_commands(entry.payload)
+            return decode(encoded)
         except ValueError as error:
-            self._runner.stopped = ApplyStopped(entry.index, 0, "payload", error)
+            self._runner.stopped = ApplyStopped(self.applied.index + 1, 0, "payload", error)
             raise self._runner.stopped from error
-
-    def _run_background_query(self, work: Callable[[], Result], method: str) -> Result:
-        try:
-            return self._isolation.run_alone(work)
-        except QueryCancelled:
-            return refusal(Kind.FAILED, "the query was cancelled, because its caller no longer waits")
-        except BaseException as error:  # noqa: BLE001 - as in `query`
-            return self._report_query_fault(method, error)
-
-    def _report_query_fault(self, method: str, error: BaseException) -> Result:
-        self._on_fault(report := FaultReport(self.applied.index, None, method, error))
-        return report.as_reply() if self.explains_faults else FAULT
 
     def _machine_of(self, number: int) -> StateMachine | None:
         if number == MACHINE:
             return self._runner.machine
         # Only nodes call the group list. They check the level of the membership, which may not be applied yet.
-        return self.tables.find(number, self._group, LEVEL if number == GROUPS else self.versions.level)
+        return self.tables.find(
+            number, self.group, LEVEL if number == GROUPS else self.migrations.versions.level
+        )
 
     def query(self, body: bytes, *, machine: int = MACHINE) -> Result:
         """Answer a query from the current state. Call this only between two commands.
@@ -775,50 +529,7 @@ class Applier:
             AnswerBeside: the query is slow and should finish in the background. The exception's `work` never raises.
             AnswerLater: the query has to wait, and must be retried.
         """
-        return self.with_queries(lambda ask: ask(machine, body))
-
-    def with_queries(self, work: Callable[[Callable[[int, bytes], Result]], R]) -> R:
-        """Call `work` with a function that answers queries, given a state machine's number and a body.
-
-        Use this for batches: setting up the isolation costs as much as a query.
-        """
-        return self._isolation.run_queries(work, self._run_query)
-
-    def abandon_query(self) -> str:
-        """Stop reporting the running query, whose thread is abandoned, and return the name of its method."""
-        body, self._running_query = self._running_query, None
-        return self.machine.name if body is None else self.machine.method_of(body)
-
-    def _run_query(self, machine: int, body: bytes) -> Result:
-        target, isolation = self._machine_of(machine), self._isolation
-        if target is None:
-            return NO_MACHINE
-        self.query_count += 1
-        self._running_query = body
-        sizes = self._runner.default_dicts.sizes() if self._runner.default_dicts else ()
-        try:
-            result = (
-                isolation.run_alone(target.query, body, is_query=True)
-                if isolation.isolates_calls
-                else target.query(body)
-            )
-            if result.kind is _BAD_COMMAND:  # a query is not replicated, so the reason can be detailed
-                unversioned = Command(0, 0, 0, machine, target.version, body)
-                return self.checks.explain_rejection(unversioned, is_query=True) or result
-            return result
-        except AnswerBeside as slow_query:
-            raise AnswerBeside(
-                partial(self._run_background_query, slow_query.work, target.method_of(body))
-            ) from None
-        except AnswerLater:
-            raise
-        except BaseException as error:  # noqa: BLE001 - a failing query must not take the node down
-            return self._report_query_fault(target.method_of(body), error)
-        finally:
-            if self._running_query is body:  # otherwise this query was abandoned, and another may be running
-                self._running_query = None
-                if sizes:
-                    remove_added_keys(sizes)
+        return self.queries.run_batch(lambda ask: ask(machine, body))
 
     def run_isolated(self, work: Callable[..., R], *args: object) -> R:
         """Run work that calls the state machine's code under its interpreter settings, on any thread."""
@@ -829,29 +540,24 @@ class Applier:
 
         The state machine's own `capture` dominates the cost.
         """
-        assert self._runner.stopped is None, (
-            f"group {self._group} has stopped applying, its state is half changed"
-        )
+        assert self.stopped is None, f"group {self.group} has stopped applying, its state is half changed"
         assert self._entry is None, f"half applied: {self._entry}"
         class_version = snapshot_version(self.machine, self.versions.command_version)
         head = SnapshotHead(
             magic=MAGIC,
             format=FORMAT,
-            group=self._group,
+            group=self.group,
             at=self.applied,
             log_time=self.log_time,
             digest=self.digest,
-            machines=(
-                (self._runner.sessions.name, self._runner.sessions.version),
-                (self.class_versions.name, class_version),
-            ),
+            machines=((self.sessions.name, self.sessions.version), (self.class_versions.name, class_version)),
             versions=self.versions,
-            origin=self.origin,
-            left_out=self._clock_offset,
-            failed_migration=self.failed_migration,
+            origin=self.gate.origin,
+            left_out=self._clock.offset,
+            failed_migration=self.migrations.failed,
             groups=self.group_list if self.group_list.changes else None,
             seal=self.seal,
-            deployment=self.deployment,
+            deployment=self.gate.deployment,
         )
         return StateView(head, self.tables.capture(), self._isolation.run(self._capture_machine))
 
@@ -865,29 +571,11 @@ class Applier:
 
     def write(self, view: StateView) -> Iterator[bytes]:
         """Serialize a captured view as a snapshot stream. May run in another thread, concurrently with `apply`."""
-        state, versions = self.machine._state, view.head.versions
-        if isinstance(state, ComposedState) and versions is not None and versions.level < COMPOSES_STATE:
-            return self._isolation.iterate(self._write_split(state, view))
-        machine = self._isolation.iterate(self._runner.machine.write(view.machine))
-        return write_stream(view.head, (self.tables.write(view.tables), machine))
-
-    def _write_split(self, state: ComposedState, view: StateView) -> Iterator[bytes]:
-        """Write a stream that members of earlier releases can read too."""
-        chunks, extension = state.split(cast("dict[str, object]", view.machine))
-        head = msgspec.structs.replace(view.head, extension=extension)
-        yield from write_stream(head, (self.tables.write(view.tables), chunks))
+        return write_state(view, self.tables, self.machine, self._isolation)
 
     def write_shared(self, view: StateView) -> Iterator[bytes | SharedFile]:
-        """Serialize a captured view like `write`, but refer to immutable files instead of copying them.
-
-        Falls back to `write` if the state machine shares no files, or if some members cannot read that format yet.
-        """
-        machine, versions = self.machine, view.head.versions
-        if versions is None or versions.level < SHARES_FILES or not isinstance(machine, SharesFiles):
-            return self.write(view)
-        head = msgspec.structs.replace(view.head, format=WITH_FILES)
-        pieces = self._isolation.iterate(machine.write_shared(view.machine))
-        return write_stream(head, (self.tables.write(view.tables), pieces))
+        """Serialize a captured view like `write`, but refer to immutable files where that is possible."""
+        return write_with_files(view, self.tables, self.machine, self._isolation)
 
     def restore(self, chunks: Iterable[bytes | SharedFile]) -> None:
         """Replace the state with the one in a snapshot stream. On failure the state is unchanged.
@@ -908,120 +596,35 @@ class Applier:
         `check_head` sees the stream's head first, and may raise to end the work.
         """
         return self._isolation.run_alone(
-            rebuild, chunks, self._group, self.class_versions, self._limits, check_head
+            rebuild, chunks, self.group, self.class_versions, self._limits, check_head
         )
 
     def install(self, rebuilt: RestoredState) -> None:
         """Replace the whole current state with a state that `rebuild` returned."""
-        self.versions = rebuilt.versions
-        self.origin = rebuilt.origin
-        self._set_deployment(rebuilt.deployment)
-        self.marked = None
-        self.applied = rebuilt.at
-        self._clock_offset = rebuilt.clock_offset
-        self._set_log_time(rebuilt.log_time)
+        self.migrations.versions, self.migrations.failed = rebuilt.versions, rebuilt.failed_migration
+        self.gate.install(rebuilt)
+        self.applied, self.log_time, self.digest = rebuilt.at, rebuilt.log_time, rebuilt.digest
+        self._clock.offset = rebuilt.clock_offset
+        self._clock.set(rebuilt.log_time)
         self._runner.seal = rebuilt.seal
-        self.digest = rebuilt.digest
         self._entry = None
         self.may_have_diverged = False
-        self.failed_migration = rebuilt.failed_migration
         self._runner.replace_state(rebuilt.tables, rebuilt.machine, rebuilt.versions.level)
 
 
-class CommandChecks:
-    """Validates a group's commands before they enter the log.
+def _begins_history(entry: Entry, level: int) -> bool:
+    """Return whether `StateMachine.begin_history` is due at this entry.
 
-    Each body is decoded once: on arrival if it could stop a replica (`rejections`), otherwise when it is proposed
-    (`find_malformed`). Only `explain_rejection` produces a detailed reason, also for a command that was applied
-    with the result BAD_COMMAND.
-
-    The checks run in the node's own tasks. Whatever the user's code raises there rejects only that command.
+    The call is due at the first entry of a new history or, if the feature level was too low then, at the entry
+    that raises the level.
     """
-
-    def __init__(self, machine: Callable[[int], StateMachine | None], class_versions: ClassVersions) -> None:
-        """Create the checks. `machine` returns the group's current state machine with a given number."""
-        self._machine = machine
-        self._class_versions = class_versions
-
-    def rejections(self, commands: Sequence[Command]) -> dict[int, Result]:
-        """Return a rejection for each command that must not enter the log, keyed by its position in `commands`.
-
-        A command is rejected if it could stop some replicas: they may be unable to decode its body, or may not know
-        its command version yet. A command that is merely malformed passes, and gets BAD_COMMAND when it is applied.
-        """
-        machine, version = self._machine(MACHINE), self._class_versions.version
-        assert machine is not None, "every group has the user's machine"
-        size = machine.checked_from
-        suspects = [
-            position
-            for position, command in enumerate(commands)
-            if command.machine != MACHINE or command.machine_version > version or len(command.body) >= size
-        ]
-        return {
-            position: rejection
-            for position in suspects
-            if (rejection := self.explain_rejection(commands[position])) is not None
-        }
-
-    def find_malformed(self, commands: Sequence[Command], level: int = LEVEL) -> list[int]:
-        """Return the positions of the commands that match no method of the state machine's class.
-
-        The commands must have passed `rejections`. `level` is the feature level at which they will be applied.
-        """
-        machine, malformed = self._machine(MACHINE), list[int]()
-        if not isinstance(machine, Machine):
-            return malformed  # it has no types to decode by
-        table, decode = machine._commands, machine._commands.decode
-        # `rejections` has already decoded the bodies of at least this size.
-        decoded_from = machine.checked_from if type(machine).check is Machine.check else sys.maxsize
-        if level < FILLS_DEFAULTS and table.has_forbidden_defaults:
-            decoded_from = sys.maxsize  # `check` accepts calls that this level rejects
-        for position, command in enumerate(commands):
-            if command.machine == MACHINE and len(command.body) < decoded_from:
-                try:
-                    decode(command.body)
-                except USER_ERRORS:
-                    if level < FILLS_DEFAULTS or not _decodes_with_defaults(machine, command.body):
-                        malformed.append(position)
-        return malformed
-
-    def explain_rejection(self, command: Command, *, is_query: bool = False) -> Result | None:
-        """Return a result that explains why a command or query would be rejected, or None if it is valid."""
-        number, version, body = command.machine, command.machine_version, command.body
-        target = self._machine(number)
-        if target is None:
-            return refusal(
-                Kind.BAD_COMMAND, f"this group has no machine {number}: 0 is the session table, 1 the machine"
-            )
-        is_user_machine, class_versions = number == MACHINE, self._class_versions
-        try:
-            problem = target.check(body, query=is_query)
-        except USER_ERRORS as error:
-            problem = f"{target.name}: checking the arguments raised {describe_error(error)}"
-        known_version = class_versions.version if is_user_machine else target.version
-        is_newer = version > known_version
-        if is_newer and problem is None and is_user_machine and class_versions.catalog and not is_query:
-            # Decoding ignores unknown fields, so `check` does not notice that a newer client sent some.
-            problem = unknown_part(class_versions.catalog, body)
-        # The leader lowers the version only for the user's state machine. The session table would stop every replica.
-        keeps_version = number == SESSIONS or not class_versions.encoded_catalog
-        if is_newer and (problem is not None or keeps_version):
-            reason = f"the client speaks version {version} of {target.name}, this node runs version {known_version}"
-            return unknown_call_refusal(
-                Kind.BAD_COMMAND,
-                f"{reason}: upgrade the node",
-                known_parameters(target, body),
-                retry_after=_UPGRADE_RETRY_AFTER,
-            )
-        return (
-            None
-            if problem is None
-            else unknown_call_refusal(Kind.BAD_COMMAND, problem, known_parameters(target, body))
-        )
-
-
-def _decodes_with_defaults(machine: Machine, body: bytes) -> bool:
-    try:
-        return machine._commands.decode_with_defaults(body) is not None
-    except USER_ERRORS:
+    if level >= BEGINS_HISTORY:
+        return entry.begins_history
+    if entry.kind is not EntryKind.MEMBERSHIP:
         return False
+    membership = decode_membership(entry.payload)
+    history_start = membership.new_history_at
+    return (
+        0 < history_start <= entry.index < history_start + _NEW_HISTORY_WINDOW
+        and membership.versions.level >= BEGINS_HISTORY
+    )

@@ -4,14 +4,12 @@ Each `Applier` has one `ClassVersions` for the user's state machine.
 """
 
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
 from raftlog.core.versions import LEVEL, MIGRATES_ATOMICALLY
-from raftlog.machine.applying.atomic_access import find_store, remove_tables
 from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
 from raftlog.machine.protocols import (
@@ -23,7 +21,7 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import access_to, is_atomic
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -98,20 +96,20 @@ class ClassVersions:
                 _reach_feature_level(migrated, level)
                 try:
                     migrated._succeed(old)
-                    if find_store(migrated) is not None:
+                    if is_atomic(type(migrated)):
                         migrated.capture()  # rejects an attribute that is not set, or not annotated
                 except BaseException:
                     # The exception's frames would keep the files. SQL classes share one file, which must stay.
                     for unused in (old, migrated):
                         if unused is not machine:
-                            remove_tables(unused)
+                            access_to(unused).release()
                     raise
             _reach_version(migrated, version)
             # A state that no snapshot can hold would stop compaction, and no later code could take it over.
             if successors and level >= MIGRATES_ATOMICALLY and not isinstance(migrated, KeepsFiles):
                 _copy_state(migrated, self._create(successors[-1]), version)
 
-        if not successors or (level < MIGRATES_ATOMICALLY and find_store(machine) is None):
+        if not successors or (level < MIGRATES_ATOMICALLY and not is_atomic(type(machine))):
             migrate_from(machine)
         elif isinstance(machine, MigratesInTransaction):
             machine.migrate_in_transaction(partial(migrate_from, machine))
@@ -141,13 +139,6 @@ class ClassVersions:
             if class_version <= version
         ]
         return eligible[-1] if eligible else 0
-
-
-def discard_machine(machine: StateMachine) -> None:
-    """Remove the files of an instance that will not be used."""
-    if isinstance(machine, KeepsFiles):
-        with suppress(*USER_ERRORS):  # the next start empties the folder
-            machine.remove_scratch_files()
 
 
 def _copy_state(source: StateMachine, target: StateMachine, version: int) -> StateMachine:

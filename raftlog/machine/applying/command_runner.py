@@ -27,7 +27,6 @@ from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.builtin.tables import RUNS_UNDER_SEAL, TABLES, Tables
 from raftlog.machine.builtin.timer_table import Timer
-from raftlog.machine.division import unwrapped_class
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
 from raftlog.machine.protocols import (
@@ -44,6 +43,7 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import (
     MACHINE,
     MALFORMED_VERSION,
@@ -127,7 +127,7 @@ class CommandRunner:
         self._pace = ClockPacing(clock, slow_after, self._record_times)
         self._slow_after = slow_after
         self._on_slow = on_slow
-        self._on_fault = on_fault
+        self.on_fault = on_fault
         self.log_clock = LogClock()
         self.leader_view = LeaderView()
         self.max_durations = MaxDurations()
@@ -374,7 +374,7 @@ class CommandRunner:
     def _report_timer(self, timer: Timer, error: BaseException) -> None:
         context, method = self.context, self.machine.method_of(timer.call)
         description = f"the timer {timer.key!r}" if isinstance(timer.key, str) else "a timer"
-        self._on_fault(
+        self.on_fault(
             FaultReport(context.index, context.ordinal, method, error, has_caller=False, timer=description)
         )
 
@@ -407,7 +407,7 @@ class CommandRunner:
                 raise  # this node cannot go on, as in a command
             self.may_have_diverged |= may_be_local(error)
             method = f"{self.machine.name}.session_ended"
-            self._on_fault(FaultReport(context.index, context.ordinal, method, error, has_caller=False))
+            self.on_fault(FaultReport(context.index, context.ordinal, method, error, has_caller=False))
 
     def begin_history(self) -> None:
         """Call `StateMachine.begin_history` in an entry without commands. Raises ApplyStopped."""
@@ -433,7 +433,7 @@ class CommandRunner:
                 self.stopped = ApplyStopped(context.index, 0, method, error)
                 raise self.stopped from error
             self.may_have_diverged |= may_be_local(error)
-            self._on_fault(FaultReport(context.index, None, method, error, has_caller=False))
+            self.on_fault(FaultReport(context.index, None, method, error, has_caller=False))
         self._apply_timer_changes()
 
     def _handle_fault(self, command: Command, ordinal: int, error: BaseException) -> Result:
@@ -444,7 +444,7 @@ class CommandRunner:
         rolled_back = command.machine == MACHINE and is_rolled_back(
             unwrapped_class(type(self.machine)), error
         )
-        self._on_fault(
+        self.on_fault(
             FaultReport(
                 self.context.index, ordinal, self.method_of(command), error, is_rolled_back=rolled_back
             )

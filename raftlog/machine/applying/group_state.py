@@ -1,21 +1,24 @@
 """A group's whole state as a value: captured for a snapshot (`StateView`) or rebuilt from one (`RestoredState`).
 
-`Applier.capture` returns the former, and `Applier.install` accepts the latter.
+`Applier.capture` returns the former, and `Applier.install` accepts the latter. The functions convert between these
+values and snapshot streams.
 """
 
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from typing import cast
 
+import msgspec
 import xxhash
 
 from raftlog.core.deployment import Deployment
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import NO_GROUPS
-from raftlog.core.ids import EntryId, GroupId, Index, Micros
-from raftlog.core.versions import COMPOSES_STATE, Versions
-from raftlog.machine.applying.atomic_access import removing_tables_on_error
+from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
+from raftlog.core.versions import COMPOSES_STATE, SHARES_FILES, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.builtin.sessions import SessionLimits
 from raftlog.machine.builtin.tables import Tables, TablesView
 from raftlog.machine.protocols import SharesFiles
@@ -28,8 +31,10 @@ from raftlog.machine.saving.stream_format import (
     SnapshotHead,
     SnapshotRefused,
     StreamReader,
+    write_stream,
 )
 from raftlog.machine.seal import Seal
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
@@ -66,6 +71,52 @@ class RestoredState:
     """Attributes and base classes that have their initial state, because an earlier release did not save them."""
     seal: Seal | None = None
     deployment: Deployment | None = None
+
+
+def initial_state(
+    class_versions: ClassVersions, versions: Versions, limits: SessionLimits | None
+) -> RestoredState:
+    """Return the state before the first entry."""
+    return RestoredState(
+        machine=class_versions.new_machine(versions.command_version),
+        tables=Tables(limits),
+        at=NOTHING,
+        log_time=0,
+        digest=0,
+        versions=versions,
+        origin=Origin(class_versions.code),
+    )
+
+
+def write_state(
+    view: StateView, tables: Tables, machine: StateMachine, isolation: Isolation
+) -> Iterator[bytes]:
+    """Serialize a view of these tables and this state machine as a snapshot stream."""
+    state, versions = machine._state, view.head.versions
+    if isinstance(state, ComposedState) and versions is not None and versions.level < COMPOSES_STATE:
+        return isolation.iterate(_write_split(view, tables, state))
+    return write_stream(
+        view.head, (tables.write(view.tables), isolation.iterate(machine.write(view.machine)))
+    )
+
+
+def _write_split(view: StateView, tables: Tables, state: ComposedState) -> Iterator[bytes]:
+    """Write a stream that members of earlier releases can read too."""
+    chunks, extension = state.split(cast("dict[str, object]", view.machine))
+    head = msgspec.structs.replace(view.head, extension=extension)
+    yield from write_stream(head, (tables.write(view.tables), chunks))
+
+
+def write_with_files(
+    view: StateView, tables: Tables, machine: StateMachine, isolation: Isolation
+) -> Iterator[bytes | SharedFile]:
+    """Serialize a view with references to the files that the state machine shares, if all members can read that."""
+    versions = view.head.versions
+    if versions is None or versions.level < SHARES_FILES or not isinstance(machine, SharesFiles):
+        return write_state(view, tables, machine, isolation)
+    head = msgspec.structs.replace(view.head, format=WITH_FILES)
+    pieces = isolation.iterate(machine.write_shared(view.machine))
+    return write_stream(head, (tables.write(view.tables), pieces))
 
 
 def rebuild(
@@ -112,7 +163,7 @@ def rebuild(
             machine, class_version, part_for(machine.name, parts) if saves_itself else parts, machine.restore
         )
     # The checksum comes last, so nothing above may be used before this check passes.
-    with removing_tables_on_error(machine):
+    with access_to(machine).releasing_on_error():
         reader.end()
     versions = head.versions or Versions(command_version=class_version)
     missing: tuple[str, ...] = ()
@@ -160,7 +211,7 @@ def _restore_machine(
             f"the snapshot holds version {version} of {machine.name}, this node runs {known_version}: upgrade it"
         )
     try:
-        with removing_tables_on_error(machine):
+        with access_to(machine).releasing_on_error():
             restore(parts, version)
     except (SnapshotRefused, MemoryError, OSError):
         raise

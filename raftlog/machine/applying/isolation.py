@@ -23,7 +23,7 @@ from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
 from raftlog.machine.code.fingerprint import global_values, mentions, thread_locals
-from raftlog.machine.division import unwrapped_class
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.machine.values.caches import StateCaches
 

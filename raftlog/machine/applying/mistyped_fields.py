@@ -16,9 +16,9 @@ from raftlog.core.versions import JUDGES_FINAL_STATE
 from raftlog.machine.applying.faults import stops_applying
 from raftlog.machine.applying.state_classes import ClassFields
 from raftlog.machine.applying.state_search import StateSearch
-from raftlog.machine.division import is_atomic, unwrapped_machine
 from raftlog.machine.result import Result
 from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_kinds import is_atomic, unwrapped_machine
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.object_fields import set_field
 

@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 import xxhash
 
-from raftlog.machine.division import table_names
 from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion, KeepsFiles
 from raftlog.machine.saving.plain_data import Encoded
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import table_names
 from raftlog.machine.state_machine import StateMachine
 
 OWN_PACKAGES = ("raftlog", "statemachines")

@@ -7,7 +7,7 @@
 - `store`: the encoded state of one instance, and the beginning and end of its calls.
 - `transaction`: the objects that one call has fetched or assigned.
 - `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
-- `shards`: divides tables for a split, and finds rows in the wrong shard.
+- `access`: reads, measures, divides and releases a state between calls.
 - `paging`: the built-in query behind the console's pages of rows.
 - `comparison`, `references`: find the rows that a long call has not changed, and can no longer reach.
 - `unstored`: the rules for attributes that are no fields.

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
+from raftlog.machine.atomic.access import AtomicAccess
 from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, encode_as_dict, needs_conversion
 from raftlog.machine.atomic.rows import Batch, Packed, RowsView, Totals, pack
 from raftlog.machine.atomic.store import STORE, Store, store_of
@@ -104,6 +105,8 @@ def with_tables_as_dicts(chunks: Iterable[bytes], types: Mapping[str, Any]) -> I
 class AtomicState(ClassState):
     """Saves the attributes of an atomic class. `names` includes the tables, and `saved_types` has them as dicts."""
 
+    access = AtomicAccess
+
     def __init__(self, owner: str, hints: Mapping[str, Any]) -> None:
         types = {name: get_args(hint) for name, hint in hints.items() if is_table(hint)}
         self.tables: dict[str, TableType] = {}
@@ -152,10 +155,6 @@ class AtomicState(ClassState):
                 yield from map(_encode, pack(rows.batches()))
         finally:
             next(iter(tables.values())).file.close()
-
-    def release(self, view: Any) -> None:
-        if self.table_names:
-            view[self.table_names[0]].file.close()
 
     def summary(self, view: Mapping[str, Any]) -> dict[str, Any]:
         return {

@@ -23,7 +23,7 @@ from raftlog.machine.typed_machine import Machine, method_name_in
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Table:
+class BuiltinTable:
     """The declaration of a built-in table. `number`, `level` and `digest_name` must never change after a release."""
 
     number: int
@@ -60,7 +60,7 @@ class Table:
 
 
 _DECLARED: Final = (
-    Table(
+    BuiltinTable(
         number=SESSIONS,
         make=Sessions,
         level=1,
@@ -69,7 +69,7 @@ _DECLARED: Final = (
         label="session",
         is_internal=lambda method: True,
     ),
-    Table(
+    BuiltinTable(
         number=GROUPS,
         make=lambda limits: Groups(),
         level=MANY_GROUPS,
@@ -80,7 +80,7 @@ _DECLARED: Final = (
         shown_arguments=2,  # name and class; the members follow
         is_internal=lambda method: method in (Groups.place.name, Groups.revise.name),
     ),
-    Table(
+    BuiltinTable(
         number=TIMERS,
         make=lambda limits: Timers(),
         level=HAS_TIMERS,
@@ -91,7 +91,7 @@ _DECLARED: Final = (
         describe=describe_timer_command,
         shown_arguments=1,
     ),
-    Table(
+    BuiltinTable(
         number=OUTBOX,
         make=lambda limits: Outbox(),
         level=HAS_HANDLERS,
@@ -103,7 +103,7 @@ _DECLARED: Final = (
         label="handler",
         is_internal=lambda method: True,
     ),
-    Table(
+    BuiltinTable(
         number=SHARD_IDENTITY,
         make=lambda limits: ShardIdentity(),
         level=DECLARES_SHARDS,
@@ -113,7 +113,7 @@ _DECLARED: Final = (
         is_internal=lambda method: True,
     ),
 )
-TABLES: Final[Mapping[int, Table]] = {table.number: table for table in _DECLARED}
+TABLES: Final[Mapping[int, BuiltinTable]] = {table.number: table for table in _DECLARED}
 """The built-in tables by number, in the order of their chunks in a snapshot."""
 RUNS_UNDER_SEAL: Final = frozenset((SEAL, *(table.number for table in _DECLARED if not table.is_inherited)))
 """The numbers whose commands a sealed group still runs."""

@@ -1,28 +1,22 @@
-"""Finds the source code of a state machine and hashes it into a fingerprint.
+"""Finds the imported modules that a state machine uses, and hashes their source into a fingerprint.
 
-Only replicas with equal fingerprints are expected to agree.
-
-Snapshots record the fingerprint of the code that produced their state. `Isolation` scans the same sources, and
-nodes store them for upgrade checks (`raftlog.upgrade.source_store`).
+New uses belong in `raftlog.machine.code.sources`, which finds more modules. The selection here must not change:
+snapshots, archives and recorded results hold its hashes, and it decides what `Isolation` and `PartialUpdates` do to
+the commands of existing logs.
 """
 
 import ast
 import inspect
 import re
 import sys
-import sysconfig
 import threading
-from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache, lru_cache
-from importlib.util import resolve_name
 from types import ModuleType
 
-import xxhash
-
+from raftlog.machine.code.sources import INSTALLED, digest_of, imported_names
 from raftlog.util.syntax_trees import parse_source
 
-_INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 _DEFINITION = re.compile(r"\n(?:class |def |async def |@)")
 _OWN_PACKAGES = ("raftlog", "jepsen_like")
 """These never count as the user's code, not even in a checkout: a test file imports the whole simulator."""
@@ -46,14 +40,6 @@ def own_fingerprint(machine: type) -> str:
         return ""
     own = (pair for pair in sources(machine) if pair[0].__name__.partition(".")[0] != "statemachines")
     return digest_of((module.__name__, source) for module, source in own).hexdigest()
-
-
-def digest_of(texts: Iterable[tuple[str, str]]) -> xxhash.xxh3_64:
-    """Hash modules that are given as pairs of name and source."""
-    digest = xxhash.xxh3_64()
-    for name, source in texts:
-        digest.update(f"{name}\n{source}".encode(errors="surrogatepass"))
-    return digest
 
 
 @cache
@@ -178,18 +164,11 @@ def _names_imported_by(module: ModuleType) -> list[str]:
 
     The source must be parsed because an imported constant does not reveal which module it came from.
     """
-    imported = []
-    with suppress(OSError, TypeError, SyntaxError, ImportError):
-        for statement in _parse_through_imports(_text_of(module)).body:
-            match statement:
-                case ast.Import(names=names):
-                    imported += [alias.name for alias in names]
-                case ast.ImportFrom(module=source, names=names, level=level):
-                    origin = resolve_name("." * level + (source or ""), module.__package__)
-                    imported += [origin, *(f"{origin}.{alias.name}" for alias in names)]
-                case _:
-                    pass
-    return imported
+    with suppress(OSError, TypeError, SyntaxError):
+        statements = _parse_through_imports(_text_of(module)).body
+        imports = (each for each in statements if isinstance(each, ast.Import | ast.ImportFrom))
+        return list(imported_names(imports, module.__package__ or ""))
+    return []
 
 
 def _parse_through_imports(source: str) -> ast.Module:
@@ -205,4 +184,4 @@ def _is_users_module(module: ModuleType, packages: frozenset[str]) -> bool:
     if package in packages:
         return True
     path = getattr(module, "__file__", None)
-    return package not in _OWN_PACKAGES and path is not None and not path.startswith(_INSTALLED)
+    return package not in _OWN_PACKAGES and path is not None and not path.startswith(INSTALLED)

@@ -25,12 +25,11 @@ import xxhash
 
 from raftlog import __version__
 from raftlog.core.deployment import Code
-from raftlog.machine.code.fingerprint import digest_of
 from raftlog.util.syntax_trees import parse_source
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
-_INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
+INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 _INSTALLED_FOLDERS = {"site-packages", "dist-packages"}
 _DYNAMIC_IMPORT = re.compile(
     r"\b(import_module|__import__|ImportString|import_string|resolve_name|iter_modules|walk_packages)\b"
@@ -57,7 +56,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
         package = self.name if self.is_package else self.name.rpartition(".")[0]
         if self.name == "__main__":
             package = getattr(sys.modules["__main__"], "__package__", None) or ""
-        names = list(_imported_names(tree.body, package))
+        names = list(imported_names(tree.body, package))
         if self.imports_dynamically:
             texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
             names += [found[0] for text in texts if type(text) is str and (found := _DOTTED_NAME.match(text))]
@@ -128,6 +127,14 @@ def serializer_of(machine: type) -> int:
     return xxhash.xxh32_intdigest(__version__.encode()) if has_base else 0
 
 
+def digest_of(texts: Iterable[tuple[str, str]]) -> xxhash.xxh3_64:
+    """Hash modules that are given as pairs of name and source."""
+    digest = xxhash.xxh3_64()
+    for name, source in texts:
+        digest.update(f"{name}\n{source}".encode(errors="surrogatepass"))
+    return digest
+
+
 def find_sources(roots: Sequence[str]) -> list[Source]:
     """Return the modules `roots`, and the user's modules that they may import, sorted by name. Imports nothing."""
     packages = {name.partition(".")[0] for name in roots}
@@ -175,7 +182,7 @@ def _is_in_project(spec: ModuleSpec | None) -> bool:
     """Return whether a top-level module or package lies outside the folders of installed packages."""
     places = [] if spec is None else [*(spec.submodule_search_locations or ()), *filter(None, [spec.origin])]
     return bool(places) and not (
-        places[0].startswith(_INSTALLED) or _INSTALLED_FOLDERS.intersection(Path(places[0]).parts)
+        places[0].startswith(INSTALLED) or _INSTALLED_FOLDERS.intersection(Path(places[0]).parts)
     )
 
 
@@ -226,7 +233,8 @@ def _modules_below(package: str, spec: ModuleSpec | None) -> Iterator[str]:
                 yield ".".join((package, *parts)).removesuffix(".__init__")
 
 
-def _imported_names(statements: Iterable[ast.AST], package: str) -> Iterator[str]:
+def imported_names(statements: Iterable[ast.AST], package: str) -> Iterator[str]:
+    """Yield the absolute names that these statements and their nested blocks may import."""
     for statement in statements:
         match statement:
             case ast.Import(names=names):
@@ -237,7 +245,7 @@ def _imported_names(statements: Iterable[ast.AST], package: str) -> Iterator[str
                     yield from (origin, *(f"{origin}.{alias.name}" for alias in names))
             case _:
                 for block in _BLOCKS:
-                    yield from _imported_names(getattr(statement, block, ()), package)
+                    yield from imported_names(getattr(statement, block, ()), package)
 
 
 def _definitions(

@@ -23,10 +23,10 @@ from xxhash import xxh3_64_hexdigest
 
 from raftlog.core.deployment import StoredNames
 from raftlog.machine.atomic.value_codec import describe_type, runs_user_code
-from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
 from raftlog.machine.values.codec import EXTRA_KEY, STATE, TYPE_KEY, UnionCodec, codec_of, map_head

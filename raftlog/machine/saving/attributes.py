@@ -125,9 +125,6 @@ class ClassState:
         """Encode a view in chunks. Raises MachineRefused if a value cannot be encoded."""
         return plain_data.pieces(view, self._encoders)
 
-    def release(self, view: Any) -> None:
-        """Free the files of a view that will not be written to its end."""
-
     def summary(self, view: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return the view to digest in place of `view`. It has the running digest of each table instead of its rows."""
         return view

@@ -9,13 +9,13 @@ from typing import Final, NamedTuple, TypeAlias, cast
 
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.protocols import HasLongQueries
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.state_kinds import for_other_threads
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, AnswerLater
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Runner
 from raftlog.util.clock import Clock
@@ -187,7 +187,7 @@ class Queries:
     def _answer(self, query: _Query) -> None:
         try:
             with first_run():
-                self._applier.with_queries(partial(self._answer_slice, query))
+                self._applier.queries.run_batch(partial(self._answer_slice, query))
         except (AnswerBeside, AnswerLater) as deferral:
             query.answers.append(deferral)
         except CallInterrupted:
@@ -246,7 +246,7 @@ class Queries:
             if has_timed_out or self._runner.processor_seconds >= MAX_PROCESSOR_SECONDS:
                 self.interrupt()
         elif has_timed_out and now >= query.interrupted_at + INTERRUPT_SECONDS * 1e6:
-            method = self._abandoned[query] = self._applier.abandon_query()
+            method = self._abandoned[query] = self._applier.queries.abandon()
             self._on_abandoned(method)
             self.fail_running()
 

@@ -5,8 +5,8 @@ from typing import Any
 
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.protocols import QuotaUsage
+from raftlog.machine.state_kinds import for_other_threads
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.util.text import describe_error

@@ -58,7 +58,7 @@ class CommandVersions:
         if self._applier.versions.command_version < self._version:
             error_replies |= self._awaiting_migration(commands, error_replies)
         # The code in force is the only one that runs new commands, so it alone says which commands exist.
-        knows_all = self._calls is None or self._applier.deployment is not None
+        knows_all = self._calls is None or self._applier.gate.deployment is not None
         if knows_all and self._version >= self._applier.class_versions.version:
             return error_replies
         for position, command in enumerate(commands):

@@ -9,8 +9,8 @@ from raftlog.core.raft import Raft
 from raftlog.core.versions import DECLARES_SHARDS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
-from raftlog.machine.division import unwrapped_class
 from raftlog.machine.protocols import KnowsItsShard
+from raftlog.machine.state_kinds import unwrapped_class
 
 
 class ShardDeclaration:

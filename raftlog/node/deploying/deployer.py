@@ -69,7 +69,7 @@ class Deployer:
         self._last_standby: Standby | None = None
         """The standby from before a fetched snapshot, whose findings the next one keeps."""
         self._task: asyncio.Task[object] | None = None
-        self._is_accepted = self._codes.is_accepted(self._applier.code)
+        self._is_accepted = self._codes.is_accepted(self._applier.gate.code)
         self._has_served = False
         """Whether the node has been ready in this group, as a standby or with its own code."""
         self._announced: Deployment | None = None
@@ -96,7 +96,7 @@ class Deployer:
     def _prepare_first_switch(self) -> None:
         """Let the first entry of a new history name its leader's code, so that no state is ever without one."""
         if self._is_empty_at_start and self._logs_code:
-            own = self._applier.code
+            own = self._applier.gate.code
             per_host = () if self._inherited is None else self._inherited.code.per_host
             code = common_code([own], dict(own.modules).keys() & per_host)
             self._raft.constrain(prepared_switch=(self._first_entry_follows, self._switch_to(code, None)))
@@ -115,7 +115,7 @@ class Deployer:
         A state from before the log's first switch belongs to the code of that switch.
         """
         code = self._replica.replay.first_code if deployment is None else deployment.code
-        return None if self._applier.may_run(code) else code
+        return None if self._applier.gate.may_run(code) else code
 
     def on_snapshot_read(self, deployment: Deployment | None) -> None:
         """Note the deployment in a snapshot. A restored cluster keeps the settings modules of its backup."""
@@ -143,7 +143,9 @@ class Deployer:
         )
         standby.learn(deployment)
         if earlier is None:
-            self._on_event("stands by, because its code is not in force", {"code": str(self._applier.code)})
+            self._on_event(
+                "stands by, because its code is not in force", {"code": str(self._applier.gate.code)}
+            )
         else:
             standby.continue_from(earlier)
         self._last_standby = standby
@@ -190,7 +192,7 @@ class Deployer:
     def deployment(self) -> Deployment | None:
         """The newest deployment that this node knows of."""
         standby = self._reported_standby
-        return self._applier.deployment if standby is None else standby.deployment
+        return self._applier.gate.deployment if standby is None else standby.deployment
 
     @property
     def _reported_standby(self) -> Standby | None:
@@ -200,7 +202,7 @@ class Deployer:
     @property
     def is_in_force(self) -> bool:
         """Whether the log names the node's code, as far as the node knows."""
-        return self.deployment is not None and self._applier.may_run(self.deployment.code)
+        return self.deployment is not None and self._applier.gate.may_run(self.deployment.code)
 
     @property
     def has_whole_log(self) -> bool:
@@ -233,7 +235,7 @@ class Deployer:
     def _is_outdated(self) -> bool:
         """Whether a switch to other code came after this node's start. A move of replicas must not undo that switch."""
         deployment = self.deployment
-        if deployment is None or self._applier.may_run(deployment.code):
+        if deployment is None or self._applier.gate.may_run(deployment.code):
             return False
         if deployment.number == 1 or deployment.since <= self._state.membership.new_history_at:
             return False
@@ -286,8 +288,8 @@ class Deployer:
         if self._settled_term == self._state.term:
             return False
         deployment, applied = self.deployment, self._replica.applied
-        if deployment is None or not (deployment.code.id or self._applier.code.id):
-            return bool(self._applier.code.id) and self._is_restoring
+        if deployment is None or not (deployment.code.id or self._applier.gate.code.id):
+            return bool(self._applier.gate.code.id) and self._is_restoring
         if self._is_restoring or self._state.log.term_at(applied + 1) not in (None, self._state.term):
             return True
         self._settled_term = self._state.term
@@ -322,7 +324,7 @@ class Deployer:
     @property
     def status(self) -> CodeStatus | None:
         """The code in force and the node's own, for operators; None if the node names no code."""
-        if not self._applier.checks_code:
+        if not self._applier.gate.checks_code:
             return None
         deployment = self.deployment
         return CodeStatus(
@@ -330,7 +332,7 @@ class Deployer:
             since=0 if deployment is None else deployment.since,
             since_time=0 if deployment is None else deployment.log_time,
             per_host=() if deployment is None else deployment.code.per_host,
-            own=str(self._applier.code),
+            own=str(self._applier.gate.code),
             stage=self.stage.name.lower(),
             waits_for="" if self.switching is None else self.switching.waits_for,
         )
@@ -345,7 +347,7 @@ class Deployer:
             self._note_deployment()
 
     def _note_deployment(self) -> None:
-        deployment, earlier = self._applier.deployment, self._announced
+        deployment, earlier = self._applier.gate.deployment, self._announced
         if deployment is None or (earlier is not None and earlier.since == deployment.since):
             return
         if self._replica.may.validate:
@@ -397,7 +399,7 @@ class Deployer:
             crossing = self._follow(now)
         if (standby := self.standby) is not None:
             deployment = standby.deployment
-            is_behind = deployment is not None and self._applier.may_run(deployment.code)
+            is_behind = deployment is not None and self._applier.gate.may_run(deployment.code)
             standby.crossing = crossing
             standby.may_prepare = not (self._is_outdated or self._is_unchecked or is_behind)
             standby.wake()
@@ -418,7 +420,7 @@ class Deployer:
 
     @property
     def _logs_code(self) -> bool:
-        return self._applier.checks_code and self._state.membership.versions.level >= LOGS_CODE
+        return self._applier.gate.checks_code and self._state.membership.versions.level >= LOGS_CODE
 
     @property
     def _is_restoring(self) -> bool:
@@ -427,7 +429,8 @@ class Deployer:
     @property
     def _is_taking_over(self) -> bool:
         return bool(
-            self._applier.code.id and self._replica.standings & {Standing.RESTORING, Standing.TAKING_OVER}
+            self._applier.gate.code.id
+            and self._replica.standings & {Standing.RESTORING, Standing.TAKING_OVER}
         )
 
     def _prepare_switch(self, crossing: Crossing | None) -> None:
@@ -448,7 +451,7 @@ class Deployer:
             return CodeReport(
                 state.group,
                 state.term,
-                code=self._applier.code if deployment is None and is_usable else None,
+                code=self._applier.gate.code if deployment is None and is_usable else None,
                 has_state=may.apply,
                 stage=Stage.RUNS if may.apply else Stage.FAILED,
                 is_verified=not self.marks.wants_record,
@@ -457,7 +460,7 @@ class Deployer:
         return CodeReport(
             state.group,
             state.term,
-            self._applier.code,
+            self._applier.gate.code,
             self.stage,
             has_state=not standby.why_no_state,
             may_differ=self._may_differ,
@@ -483,13 +486,13 @@ class Deployer:
         return (
             (self.marks.is_founder or is_second)
             and self._switches_in_history <= len(self._state.membership.ids)
-            and not self._context.awaits_deployment(self._applier.code)
+            and not self._context.awaits_deployment(self._applier.gate.code)
         )
 
     def stands_by_for_deployment(self, code: Code) -> bool:
         """Return whether this replica has `code`, and stands by although it has a past."""
         has_past = self._announced is not None or not self._is_empty_at_start
-        return self.standby is not None and has_past and self._applier.code == code
+        return self.standby is not None and has_past and self._applier.gate.code == code
 
     def _follow(self, now: Micros) -> Crossing | None:
         """Report to the leader if this node waits for something, and return the crossing that the leader asks for."""
@@ -548,8 +551,8 @@ class Deployer:
 
     def _log_acceptance(self, switching: Switching, now: Micros) -> None:
         """Append a switch to the same code after `raftlog accept`. Replicas that differ before it fetch a state."""
-        deployment = self._applier.deployment
-        if deployment is not None and deployment.since <= self._applier.checks_digests_after:
+        deployment = self._applier.gate.deployment
+        if deployment is not None and deployment.since <= self._applier.gate.checks_digests_after:
             switching.append_switch(deployment.code, now)
             self._replica.snapshot_schedule.request()
 

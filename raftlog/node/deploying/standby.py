@@ -20,14 +20,13 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.applying.old_state import OldCodeUnusable, Progress, Setup
-from raftlog.machine.applying.takeover import StateLost, TakenOver, Takeover
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.state_kinds import discard_machine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, Progress, Setup
+from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
 from raftlog.node.state.replica_state import ReplicaState
@@ -222,7 +221,7 @@ class Standby:
             await self._wait()
         code = await self._code_after(self._base_index) or code
         if (
-            self._applier.may_run(code)
+            self._applier.gate.may_run(code)
             and self._base is not None
             and self._base_index >= self._own_turn_after
         ):
@@ -267,7 +266,7 @@ class Standby:
             code,
             applier.first_versions,
             applier.skipped,
-            1 << 62 if code is None and self._is_accepted else applier.checks_digests_after,
+            1 << 62 if code is None and self._is_accepted else applier.gate.checks_digests_after,
             "" if folder is None else str(folder),
         )
         if code is None:
@@ -295,7 +294,7 @@ class Standby:
             if (
                 is_later
                 and isinstance(switch := record_in(entry), Switch)
-                and self._applier.may_run(switch.code)
+                and self._applier.gate.may_run(switch.code)
             ):
                 await self._apply(replay, entries[:position])
                 replay.next_code = replay.next_code or switch.code
@@ -408,7 +407,7 @@ class Standby:
             return 0
         if self._is_asked_to_cross and crossing is not None:
             wanted = crossing.at.index
-        elif self._applier.may_run(self.deployment.code) or self._should_rehearse:
+        elif self._applier.gate.may_run(self.deployment.code) or self._should_rehearse:
             wanted = max(self._since - 1, 1)
         else:
             wanted = 0
@@ -469,7 +468,7 @@ class Standby:
         if crossing is None or crossing.at in (self.crossed, self.cannot_cross):
             return False
         takes_part = self.stage is Stage.READY or (crossing.is_orphaned and self.stage is not Stage.FAILED)
-        return takes_part and self._applier.may_run(crossing.code)
+        return takes_part and self._applier.gate.may_run(crossing.code)
 
     async def _rehearse(self, pieces: AsyncIterator[bytes | SharedFile]) -> bool:
         async def watched() -> AsyncIterator[bytes | SharedFile]:
@@ -484,7 +483,7 @@ class Standby:
         finally:
             self._rehearsed_at = None
         self.stage, self.crossing_time = Stage.READY, self._now - began
-        self._on_event("its new code can take over the state", {"code": str(self._applier.code)})
+        self._on_event("its new code can take over the state", {"code": str(self._applier.gate.code)})
         self._context.schedule_full_run()
         return True
 
@@ -493,7 +492,7 @@ class Standby:
     ) -> TakenOver | None:
         """Restore a stream with the node's own class. If that fails, say why, and return None."""
         code, restore = (
-            self._applier.code,
+            self._applier.gate.code,
             self._takeover.rehearse if is_rehearsal else self._takeover.restore,
         )
         try:
@@ -551,7 +550,7 @@ class Standby:
 
     def _discard(self, state: RestoredState | None) -> None:
         """Remove the files of a restored state that will not be used, in the background."""
-        if state is not None and isinstance(state.machine, KeepsFiles):
+        if state is not None:
             self._context.start_background(self._context.offload.run(partial(discard_machine, state.machine)))
 
     async def _agrees_with_leader(self, crossing: Crossing, replay: _Replay | None) -> bool:
@@ -623,7 +622,7 @@ class Standby:
         code = await self._code_after(self._base_index)
         self._looked_at = next_id
         state, self._crossed_state = self._crossed_state, None
-        if code is None or not self._applier.may_run(code):
+        if code is None or not self._applier.gate.may_run(code):
             self._discard(state)
             return False
         with first_run(bool(self._dropped) and self._replica.raft.leads):

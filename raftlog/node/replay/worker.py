@@ -102,7 +102,7 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
         code=machine.identity,
         checks_code=machine.identity is not None,
     )
-    applier.checks_digests_after = (
+    applier.gate.checks_digests_after = (
         sys.maxsize
     )  # the node has checked them, and compares the outcome with its own
     if not machine.sources and machine.code not in (0, applier.class_versions.code):

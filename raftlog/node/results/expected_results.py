@@ -144,14 +144,16 @@ def expected_of(applier: Applier, records: GroupRecords, start: Index) -> Expect
     header = records.header
     current = deliberate_part(header, applier)
     # Once the log names its code, a changed class replays nothing, and the records bind the code that does.
-    if header.first_code is not None and applier.checks_code:
+    if header.first_code is not None and applier.gate.checks_code:
         current = msgspec.structs.replace(header, skipped=current.skipped)
     if not header.epoch or header.is_fetching or current != header:
         return None
     # A snapshot after a fault that nobody has accepted is the earlier release's, from after a rollback.
     if start < header.since or (header.fault and start >= header.fault_index):
         return None
-    return ExpectedResults(applier, records, start, applier.class_versions.code, applier.deployed_origin.code)
+    return ExpectedResults(
+        applier, records, start, applier.class_versions.code, applier.gate.deployed_origin.code
+    )
 
 
 def record_of(entry: Entry, results: Sequence[Result], digest: int, *, is_ready_made: bool) -> ResultRecord:

@@ -26,8 +26,8 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
 from raftlog.machine.code.fingerprint import own_fingerprint
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.state_kinds import traits_of
 from raftlog.node.context import GroupContext
 from raftlog.node.replay import (
     MachineSpec,
@@ -209,7 +209,9 @@ async def snapshot_by_capture(
                 partial(applier.run_isolated, verify_snapshot, applier.rebuild, lambda: written)
             )
             context.skipped_checks.clear(RESTORE_CHECK, group)
-        elif not isinstance(applier.machine, KeepsFiles) and own_fingerprint(applier.class_versions.newest):
+        elif traits_of(type(applier.machine)).fits_in_memory and own_fingerprint(
+            applier.class_versions.newest
+        ):
             # Only a user's serialization is in doubt. Without the snapshot, the log would fill the disk.
             cause = "no second process built the snapshot, and it is too large to restore in the node's own"
             context.skipped_checks.report(RESTORE_CHECK, cause, group)

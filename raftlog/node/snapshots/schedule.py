@@ -21,8 +21,9 @@ from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_exte
 from raftlog.machine.code.dependencies import libraries
 from raftlog.machine.code.sources import pinned_sources
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import CheckpointAt, KeepsFiles
+from raftlog.machine.protocols import CheckpointAt
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.conditions import Condition, Problem
@@ -163,8 +164,8 @@ class SnapshotSchedule:
         self._count = 0
         self._written = 0
         self._last_failure = ""
-        is_ever_in_memory = not all(
-            issubclass(each, KeepsFiles) for each in _lineage(applier.class_versions.newest)
+        is_ever_in_memory = any(
+            traits_of(each).fits_in_memory for each in _lineage(applier.class_versions.newest)
         )
         replays = context.snapshot_builder is not None and is_ever_in_memory
         self._machine = self._importable(machine, applier) if replays else None
@@ -194,11 +195,7 @@ class SnapshotSchedule:
         """Log a warning once for each attribute that snapshots omit."""
         for name in sorted(set(applier.unsaved) - self._reported_unsaved):
             self._reported_unsaved.add(name)
-            advice = (
-                "store it in the database or topics"
-                if isinstance(applier.machine, KeepsFiles)
-                else "annotate it in the class body"
-            )
+            advice = traits_of(type(applier.machine)).saving_advice
             self._on_event(
                 f"{type(applier.machine).__name__}.{name} is not saved in snapshots, so a restart resets it. That is "
                 f"safe for a cache. If a command's result depends on the attribute, {advice}",
@@ -213,7 +210,7 @@ class SnapshotSchedule:
                 versions=applier.first_versions,
                 skipped=applier.skipped,
                 libraries=libraries(applier.class_versions.newest),
-                identity=applier.code if applier.checks_code else None,
+                identity=applier.gate.code if applier.gate.checks_code else None,
                 sources=pinned_sources(applier.class_versions.newest),
             )
         except NotImportable as reason:
@@ -388,7 +385,7 @@ class SnapshotSchedule:
     def _size_factor(self) -> int:
         """The factor by which a large state raises the snapshot thresholds."""
         newest = self._context.wal.snapshots.newest(self._group)
-        if newest is None or not isinstance(self._applier.machine, KeepsFiles):
+        if newest is None or not traits_of(type(self._applier.machine)).has_costly_snapshots:
             return 1
         size = sum(part.length for part in newest.own)
         return max(1, min(size, self._retention.most_bytes) // _STATE_SHARE // self._retention.bytes)
@@ -486,8 +483,8 @@ class SnapshotSchedule:
             self._on_event(text, {"group": self._group, **WARNING})
         pieces = self._count_pieces(applier.write_shared(view), None if replay is None else max_captured)
         capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier)
-        if (state := applier.machine._state) is not None and state.table_names:
-            return partial(self._release_on_failure, capture, partial(state.release, view.machine))
+        if (release := access_to(applier.machine).view_releaser(view.machine)) is not None:
+            return partial(self._release_on_failure, capture, release)
         return capture if replay is None else partial(_capture_or_replay, capture, replay)
 
     async def _release_on_failure(self, capture: SnapshotMaker, release: Callable[[], None]) -> Manifest:
@@ -530,7 +527,7 @@ class SnapshotSchedule:
         applier, newest = self._applier, self._context.wal.snapshots.newest(self._group)
         versions = applier.first_versions if newest is None else newest.meta.membership.membership.versions
         for each in _lineage(type(applier.machine)):
-            if issubclass(each, KeepsFiles):
+            if not traits_of(each).fits_in_memory:
                 return True
             if each.version <= versions.command_version:
                 break
@@ -569,7 +566,7 @@ class SnapshotSchedule:
             if is_export:
                 await self._finish_export(manifest)
                 return
-            if self._machine is None or isinstance(self._applier.machine, KeepsFiles):
+            if self._machine is None or traits_of(type(self._applier.machine)).has_costly_snapshots:
                 duration = self._context.clock.monotonic() - started_at
                 self._cooldown_until = started_at + _CAPTURE_COOLDOWN_FACTOR * duration
             last_entry = manifest.meta.last

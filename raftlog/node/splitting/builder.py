@@ -12,9 +12,9 @@ import msgspec
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.split import Attempt, BuiltChildren, Split
-from raftlog.machine.applying.children import ChildState, Division
 from raftlog.machine.applying.group_state import rebuild
-from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.dividing.children import ChildState, Division
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.seal import Seal

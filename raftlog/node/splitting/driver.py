@@ -29,10 +29,11 @@ from raftlog.core.topology import GroupName, machine_name_in
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError, CallFailed
 from raftlog.machine.directory import NoSuchMachine, ServedMachine
-from raftlog.machine.division import unwrapped_class, why_not_divisible
+from raftlog.machine.division import why_not_divisible
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Refusal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.placement.placer import Placer

@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterator, Mapping
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import Attempt, ParentReport, Split, replacing_split
-from raftlog.machine.division import unwrapped_class, why_not_divisible
+from raftlog.machine.division import why_not_divisible
 from raftlog.machine.key_routes import why_routes_differ
 from raftlog.machine.seal import Seal, SealAction, SealChange
 from raftlog.machine.sharding import why_keys_move, why_not_shardable
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.replica import Replica

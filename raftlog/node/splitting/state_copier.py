@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 
-from raftlog.machine.applying.workspace import Workspace
-from raftlog.machine.division import table_names
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replica import Replica
 from raftlog.node.snapshots.schedule import SMALL_STATE
@@ -22,20 +22,21 @@ _ROW_BYTES = 500
 
 def copies_on_disk(replica: Replica) -> bool:
     """Return whether copies of a state need files, now or after a migration. A fork must not touch those files."""
-    return any(map(table_names, (type(replica.applier.machine), replica.applier.class_versions.newest)))
+    classes = type(replica.applier.machine), replica.applier.class_versions.newest
+    return any(traits_of(each).copies_need_disk for each in classes)
 
 
 def needed_disk_space(replica: Replica) -> int:
     """Return the free bytes that dividing a state needs."""
     tables = sum(
-        size for _, size in replica.apply_queue.table_watch.sizes.values()
+        size for _, size in replica.apply_queue.table_watch.state.table_sizes().values()
     )  # may exceed log and snapshot
     return (5 if copies_on_disk(replica) else 2) * max(replica.size, tables)
 
 
 def size_for_timeout(replica: Replica) -> int:
     """Return the size in bytes for which the division of a state gets time."""
-    tables = replica.apply_queue.table_watch.sizes.values()
+    tables = replica.apply_queue.table_watch.state.table_sizes().values()
     return max(replica.size, sum(size + rows * _ROW_BYTES for rows, size in tables))
 
 

@@ -20,7 +20,6 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import GroupId, Index, Micros, Term
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.atomic_access import remove_tables
 from raftlog.machine.applying.faults import (
     MIGRATION_MANUAL,
     DeclaredError,
@@ -33,9 +32,9 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
 from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import NOTHING_CHANGED, ROLLED_BACK
+from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import Runner
@@ -187,7 +186,7 @@ class ApplyQueue:
             code=code,
             checks_code=code is not None,
         )
-        self.applier.explains_faults = explains_faults
+        self.applier.queries.explains_faults = explains_faults
         self.applier.cache_costs.on_warning = lambda text: on_event(text, WARNING)
         self.table_watch = TableWatch(self.applier, clock)
         self._work_ended = asyncio.Event()
@@ -198,7 +197,7 @@ class ApplyQueue:
     @property
     def origin(self) -> Origin:
         """The history of the code that produced the state; `UNKNOWN_ORIGIN` while a snapshot is being restored."""
-        return UNKNOWN_ORIGIN if self._awaited is not None else self.applier.origin
+        return UNKNOWN_ORIGIN if self._awaited is not None else self.applier.gate.origin
 
     @property
     def is_standby(self) -> bool:
@@ -275,7 +274,9 @@ class ApplyQueue:
 
     @property
     def _has_failed_tables(self) -> bool:
-        return bool(self.table_watch.failure) and not (self.stopped or self.awaits_state or self.is_standby)
+        return bool(self.table_watch.state.failure) and not (
+            self.stopped or self.awaits_state or self.is_standby
+        )
 
     def overruns(self, now: Micros) -> bool:
         """Return whether a command or query has been running for `OVERRUN_TIMEOUT` or longer."""
@@ -322,10 +323,10 @@ class ApplyQueue:
     def conditions(self) -> Iterator[Condition]:
         if (problem := self.problem) is not None:
             yield Condition(Problem.NOT_APPLYING, problem)
-        if (failed := self.applier.failed_migration) is not None:
+        if (failed := self.applier.migrations.failed) is not None:
             serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"
-            if self.applier.deployment is not None and self.applier.deployment.code.id:
+            if self.applier.gate.deployment is not None and self.applier.gate.deployment.code.id:
                 remedy = "correct it, and deploy again"
             yield Condition(Problem.MIGRATION_FAILED, f"{failed}; {serves}: {remedy} ({MIGRATION_MANUAL})")
         if warning := self.reports.session_cleanup_warning:
@@ -426,7 +427,7 @@ class ApplyQueue:
     def discard_tables(self) -> None:
         """Make space on the disk for the awaited state. An initial state stays, because it may be used again."""
         if self.awaits_state and self.applier.applied.index and not self.running:
-            remove_tables(self.applier.machine)
+            access_to(self.applier.machine).release()
 
     def install_state(self, index: Index, rebuilt: RestoredState) -> bool:
         """Install a state restored from a snapshot. Return False if a different snapshot is awaited by now."""
@@ -534,7 +535,7 @@ class ApplyQueue:
         self._on_event(
             f"query {method} is stuck: its caller gets a fault, and its thread is abandoned", ERROR
         )
-        if isinstance(self.applier.machine, KeepsFiles) and self._awaited is None:
+        if not traits_of(type(self.applier.machine)).survives_abandoned_query and self._awaited is None:
             # The query still holds the database connection or an open file, so commands must not use them.
             self._schedule_rebuild("an abandoned query still uses its files")
 
@@ -592,7 +593,7 @@ class ApplyQueue:
     def stop_if_tables_failed(self) -> None:
         """Stop applying and schedule a rebuild if a query or another thread has found the tables' file unusable."""
         if self._has_failed_tables and not self.running:
-            failure, position = LocalFailure(self.table_watch.failure), self.position
+            failure, position = LocalFailure(self.table_watch.state.failure), self.position
             self._stop_applying(ApplyStopped(position.index, position.ordinal, "none", failure))
             self._disk_stop = 0, ""  # no entry waits to be tried again
 
@@ -603,7 +604,7 @@ class ApplyQueue:
         self._stop = stop
         self._disk_stop = (stop.index, str(stop)) if isinstance(stop.cause, LocalFailure) else (0, "")
         delay = REBUILD_DELAY
-        if self.table_watch.failure:
+        if self.table_watch.state.failure:
             if not self.table_watch.has_just_failed:
                 delay = 0  # a new file cures damage
             self.table_watch.record_failure()
@@ -643,7 +644,7 @@ class ApplyQueue:
 
     def _reset(self) -> bool:
         """Reset to the initial state. If resources are short, schedule a retry and return False."""
-        remove_tables(self.applier.machine)
+        access_to(self.applier.machine).release()
         try:
             self.applier.reset()
         except LocalFailure as failure:

@@ -19,8 +19,8 @@ from raftlog.core.raft import Raft
 from raftlog.core.ready import Proposed
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import traits_of
 from raftlog.node.context import GroupContext
 from raftlog.node.digest_budget import digest_cost
 from raftlog.node.fork import ForkFailed
@@ -76,7 +76,7 @@ class Marks:
         self._checked_to: Index = 0
         """The last mark whose record this replica has passed."""
         self._caught_up_at: Index | None = None
-        self.is_cleared = not self._applier.checks_code
+        self.is_cleared = not self._applier.gate.checks_code
         """Whether the replica has caught up, and its replay so far is known to be right."""
         self.own: Marked | None = None
         """This replica's digests at a mark of the current term that has no record yet."""
@@ -86,7 +86,7 @@ class Marks:
         self._asked_again_at: Micros = 0
         self._changed_at: Micros | None = None
         """When the first command since the last mark was applied."""
-        self._applier.digests_mark = self._digests_at_once
+        self._applier.gate.digests_mark = self._digests_at_once
 
     # -- on every replica
 
@@ -95,14 +95,14 @@ class Marks:
         """Whether the state may be served."""
         if self.is_cleared:
             return True
-        deployment = self._applier.deployment
+        deployment = self._applier.gate.deployment
         if deployment is None or not deployment.code.id or not self._is_in_doubt:
             return True
         return self._checked_to >= min(self._last_command, self._caught_up_at or self._last_command)
 
     @property
     def _is_in_doubt(self) -> bool:
-        deployment = self._applier.deployment
+        deployment = self._applier.gate.deployment
         is_elsewhere = deployment is not None and deployment.surroundings != self.surroundings
         return not self.is_cleared and (self._is_newcomer or is_elsewhere)
 
@@ -135,7 +135,7 @@ class Marks:
             if entry.term == self._state.term:
                 self._digest_own_state(has_caught_up=has_caught_up)
         elif (record := record_in(entry)) is not None:
-            self.own, own = None, self._applier.marked
+            self.own, own = None, self._applier.gate.marked
             if (logged := record.marked) is not None and own is not None and own.index == logged.index:
                 if logged.state is None or self._digested_at == own.index:
                     self._checked_to = logged.index
@@ -143,7 +143,7 @@ class Marks:
 
     def _digests_at_once(self, index: Index) -> bool:
         """Decide, on the state machine's thread, whether applying waits for the digest of a mark."""
-        if self._replay.queries_write or index <= self._applier.checks_digests_after:
+        if self._replay.queries_write or index <= self._applier.gate.checks_digests_after:
             self._digested_at = index  # there is nothing to compare
             return False
         if self._caught_up_at is not None:
@@ -155,9 +155,9 @@ class Marks:
         return is_digested
 
     def _digest_own_state(self, *, has_caught_up: bool) -> None:
-        applier, marked = self._applier, self._applier.marked
+        applier, marked = self._applier, self._applier.gate.marked
         assert marked is not None, "a mark was applied"
-        is_users = applier.deployment is not None and bool(applier.deployment.code.id)
+        is_users = applier.gate.deployment is not None and bool(applier.gate.deployment.code.id)
         if marked.index == self._digested_at or self._replay.queries_write or not is_users:
             self._set_own(marked)
             return
@@ -169,7 +169,7 @@ class Marks:
             can_fork = (
                 forker is not None and forker.is_available and not self._context.runs_state_machine_code
             )
-            if forker is not None and can_fork and not isinstance(machine, KeepsFiles):
+            if forker is not None and can_fork and traits_of(type(machine)).can_fork:
                 digesting = forker.begin(
                     lambda: _encode(self._capture()()), urgent=self._state.constraints.holds_log
                 )
@@ -187,7 +187,7 @@ class Marks:
         state = None
         with suppress(ForkFailed, LocalFailure):
             state = None if digesting is None else msgspec.msgpack.decode(await digesting, type=int | None)
-        if self._applier.marked is marked:
+        if self._applier.gate.marked is marked:
             self._set_own(msgspec.structs.replace(marked, state=state))
 
     def _set_own(self, marked: Marked) -> None:
@@ -219,7 +219,7 @@ class Marks:
             else:
                 self._context.schedule_full_run_at(self._deadline, now)
             return
-        self.pending, deployment = None, self._applier.deployment
+        self.pending, deployment = None, self._applier.gate.deployment
         if deployment is None or not deployment.code.id or self._state.disk.full:
             return
         interval = max(MARK_INTERVAL, _SHARE * digest_cost(self._size))

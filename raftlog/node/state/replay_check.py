@@ -82,7 +82,7 @@ class ReplayCheck:
         if is_new or recovered.last + 1 == recovered.base.membership.membership.new_history_at:
             records.header = msgspec.structs.replace(records.header, first_code=None, accepted_to=0)
         self._header = header = records.header
-        applier.checks_digests_after = max(applier.checks_digests_after, header.accepted_to)
+        applier.gate.checks_digests_after = max(applier.gate.checks_digests_after, header.accepted_to)
         self._records_at_start = msgspec.structs.replace(records, frames=[*records.frames])
         """A copy of the records for a standby's helper, until the node's own class has passed them."""
         self._differs_from_log: ReplayDiffers | None = None
@@ -218,7 +218,7 @@ class ReplayCheck:
 
     def record_state(self, index: Index, digest: AttributeDigest) -> None:
         """Record the digest of the state machine's attributes after the entry at `index`."""
-        code, self.last_state = self._applier.origin.code, (index, digest.digest)
+        code, self.last_state = self._applier.gate.origin.code, (index, digest.digest)
         self._log.write_state(StateRecord(self._group, index, code, digest.digest, digest.size))
 
     def stop_recording_states(self) -> None:
@@ -402,7 +402,7 @@ class ReplayCheck:
             self._write_header(fault="", trusted=self._last_at_start)
         if self.mismatch is not None:
             self.mismatch = self._differs_from_log = None
-            self._applier.checks_digests_after = max(self._applier.checks_digests_after, last)
+            self._applier.gate.checks_digests_after = max(self._applier.gate.checks_digests_after, last)
             self._begin_epoch(start, accepted_to=last)
             self._queue.resume(rebuild=True)
         return accepted

@@ -144,7 +144,7 @@ class ReplicaState:
             is_halted,  # HALTED
             queue.stopped and not is_halted,  # STOPPED
             queue.awaits_state,  # RESTORING
-            not self.applier.has_own_state,  # TAKING_OVER
+            not self.applier.gate.has_own_state,  # TAKING_OVER
             queue.applied < queue.max_applied,  # REPLAYING
             not self.marks.is_verified,  # UNVERIFIED
             bool(self._quarantine),  # QUARANTINED
@@ -369,16 +369,16 @@ class ReplicaState:
         self._restorer.take_over(base, state)
 
     def _on_other_code(self, refusal: OtherCode) -> None:
-        if self.applier.deployment is None:
+        if self.applier.gate.deployment is None:
             # The entries so far belong to that code too, so the state that they have given here is void.
             self.replay.on_code_named(refusal.needed)
             self.raft.state_rebuilt()
             self._restorer.begin()
-        elif not self.applier.has_own_state:  # the switch to the own code was not committed after all
+        elif not self.applier.gate.has_own_state:  # the switch to the own code was not committed after all
             self._restorer.begin()
         else:
             self._restorer.deployer.on_superseded(
-                self.applier.deployment, refusal, self._restorer.usable_snapshot
+                self.applier.gate.deployment, refusal, self._restorer.usable_snapshot
             )
 
     def request_repair(self, in_force: Deployment | None) -> None:
@@ -424,7 +424,7 @@ class ReplicaState:
     async def snapshot_before_stop(self) -> None:
         """Take a last snapshot if no helper could run this class, so that changed code has nothing to replay."""
         codes, schedule = self.context.codes, self.snapshot_schedule
-        if self.applier.deployment is None or codes.can_keep(self.applier.class_versions.make):
+        if self.applier.gate.deployment is None or codes.can_keep(self.applier.class_versions.make):
             return
         await schedule.wait_until_idle()
         await self.apply_queue.wait_until_idle()

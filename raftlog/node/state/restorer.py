@@ -9,11 +9,11 @@ from typing import Protocol, TypeAlias
 from raftlog.core.deployment import Code, Deployment
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
-from raftlog.machine.applying.atomic_access import remove_tables
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
+from raftlog.machine.state_kinds import access_to
 from raftlog.node.context import GroupContext
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import ApplyQueue
@@ -227,7 +227,7 @@ class StateRestorer:
             # The node serves already while the linked files are verified.
             await self._check_shared(manifest, attempt)
         elif rebuilt is not None:
-            remove_tables(rebuilt.machine)
+            access_to(rebuilt.machine).release()
         self._context.schedule_full_run()
 
     def _check_code(self, head: SnapshotHead) -> None:

@@ -83,8 +83,8 @@ class StateRecorder:
                 COMPARE_PARTS,
             )
             self._size = self._size + entry.size if applied.state is None else applied.state.size
-        if self._size > SMALL_STATE and (size := self._queue.table_watch.attribute_bytes) is not None:
-            self._size = size
+        if self._size > SMALL_STATE:
+            self._size = self._queue.table_watch.state.digested_size(self._size)
         if self._is_dirty:
             self._last = None
             self._record_if_cheap(now)
@@ -140,7 +140,7 @@ class StateRecorder:
         else:
             self._context.skipped_checks.clear(_CHECK, self._group)
             digest = self._weigh(digest, self._context.clock.monotonic() - began)
-            self._size, self._last = digest.size, (applier.sessions, applier.query_count, digest.digest)
+            self._size, self._last = digest.size, (applier.sessions, applier.queries.count, digest.digest)
             self._check.record_state(applier.applied.index, digest)
 
     def _digest(self) -> AttributeDigest:
@@ -210,14 +210,14 @@ class StateRecorder:
         if self._last is None or not self._can_record:
             return False
         sessions, queries, _ = self._last
-        return sessions is self._applier.sessions and queries != self._applier.query_count
+        return sessions is self._applier.sessions and queries != self._applier.queries.count
 
     def _check_queries(self) -> None:
         """Stop recording if the state has changed without an entry. Each restart would be a false alarm."""
         applier, last = self._applier, self._last
         digest = applier.run_isolated(digest_attributes, applier.machine)
         if last is not None and digest is not None and digest.digest == last[-1]:
-            self._last = applier.sessions, applier.query_count, digest.digest
+            self._last = applier.sessions, applier.queries.count, digest.digest
         else:
             self._check.stop_recording_states()
             self._on_event(self.warning, WARNING)

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from raftlog.core.topology import machine_name_in
-from raftlog.machine.division import table_names
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.conditions import Notice, Problem
 from raftlog.pb import admin_pb2 as pb
@@ -62,7 +62,7 @@ def visible_status(status: pb.StatusReply, rights: Rights) -> pb.StatusReply:
 
 def may_see_arguments(machine: type[StateMachine], role: AccessRole) -> bool:
     """Return whether a cluster-wide reader may see logged arguments and errors, which hidden tables may store."""
-    return role is AccessRole.ADMIN or not any(name.startswith("_") for name in table_names(machine))
+    return role is AccessRole.ADMIN or not traits_of(machine).has_hidden_rows
 
 
 def _withhold(messages: Iterable[object], field: str) -> None:

@@ -20,11 +20,11 @@ from raftlog.admin.table_sizes import TABLE_SIZES
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
 from raftlog.machine.calls import method_named
-from raftlog.machine.division import table_names
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.result import Refusal
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
@@ -148,10 +148,10 @@ class MachinePages:
     async def _view(self, request: web.Request) -> web.Response:
         machine, page_request, page = await self._parse_request(request)
         forms = self._forms(machine, page)
-        has_tables = bool(table_names(machine.kind))
+        shows_rows = traits_of(machine.kind).answers_page_queries
         if (kind := _typed_class(machine)) is None:
             page.line("This state machine takes raw bytes, and has no named methods.")
-        elif has_tables and not machine.shards and page.get("table_name"):
+        elif shows_rows and not machine.shards and page.get("table_name"):
             page.line(page.link("Overview"))  # the view's queries may read a whole table
         elif kind.console_view:
             await self._fill(page, machine, lambda: resolve_name(kind.console_view)(page))
@@ -159,7 +159,7 @@ class MachinePages:
             await self._fill(
                 page, machine, partial(_default_view, page, kind, forms, sharded=bool(machine.shards))
             )
-        if has_tables:
+        if shows_rows:
             await self._fill(
                 page, machine, partial(self._show_tables, page, machine, is_past=bool(page_request.at))
             )

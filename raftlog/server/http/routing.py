@@ -11,8 +11,8 @@ from aiohttp.http import HttpProcessingError
 from raftlog.client import Client
 from raftlog.client.client import reflected_for
 from raftlog.core.ids import Index
-from raftlog.machine.applying.atomic_access import for_other_threads
 from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.state_kinds import for_other_threads
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit

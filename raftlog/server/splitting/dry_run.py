@@ -11,7 +11,7 @@ from raftlog.admin.values import DividedParent
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.split import Split
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.workspace import Workspace
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.machine.typed_machine import method_name_in

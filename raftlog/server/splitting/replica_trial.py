@@ -17,12 +17,12 @@ from raftlog.admin.values import TrialRecord
 from raftlog.checks.shadow_shards import ShadowShards
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.machine.applying.children import ChildState, Division
-from raftlog.machine.applying.workspace import Workspace
-from raftlog.machine.division import stored_state, unwrapped_class
+from raftlog.machine.dividing.children import ChildState, Division
+from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, own_calls, routing_risk
+from raftlog.machine.state_kinds import access_to, unwrapped_class
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.storage import CompactedLog
@@ -42,8 +42,6 @@ _MEMORY_SHARE: Final = 0.8
 """The share of the node's memory beyond which a trial keeps no copies. It would crash the node again at each start."""
 _OBJECT_FACTOR: Final = 30
 """A generous ratio between a state's memory and its encoded size."""
-_TABLE_BYTES: Final = 512 << 10
-"""The memory for the buffers and caches of tables, expressed in bytes of encoded state."""
 _UNCHECKED: Final = "unchecked"
 _decode_divided = msgspec.msgpack.Decoder(tuple[list[bytes], list[ChildState]]).decode
 
@@ -174,9 +172,7 @@ class ReplicaTrial:
 
     def _require_memory(self, copies: int) -> None:
         if (use := self._memory_use()) is not None:
-            size, stored = self.replica.size, stored_state(self.replica.applier.machine)
-            if stored is not None and stored.store.tables:
-                size = min(size, _TABLE_BYTES + sum(map(len, tuple(stored.store.attributes.values()))))
+            size = access_to(self.replica.applier.machine).resident_size(self.replica.size)
             needed = use.used + copies * min(use.used, _OBJECT_FACTOR * size)
             if needed > _MEMORY_SHARE * use.limit:
                 raise MemoryError(f"the node may need {format_size(needed)} of its {format_size(use.limit)}")

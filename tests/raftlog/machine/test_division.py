@@ -8,7 +8,7 @@ import pytest
 from raftlog import ByKey, Copied, Machine, Owns, check_upgrade, command, encode_call
 from raftlog.checks.replay import encoded_state
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
+from raftlog.machine.dividing.children import Division
 from raftlog.machine.division import declares_division, keep_keys, why_not_divisible
 from raftlog.machine.typed_machine import machine_methods
 from statemachines.kv import KeyValue

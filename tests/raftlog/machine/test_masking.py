@@ -10,10 +10,10 @@ from raftlog import CheckFailed, Event, Machine, Table, check_upgrade, command, 
 from raftlog.archive.reading.commands import describe
 from raftlog.checks.formatting import call_text
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.takeover import StateLost
 from raftlog.machine.masking import MASK, masked_call, masked_value
+from raftlog.machine.taking_over.takeover import StateLost
 from raftlog.server.console.log_entries import entry_rows
-from tests.raftlog.machine.applying.test_takeover import shop, take_over
+from tests.raftlog.machine.taking_over.test_takeover import shop, take_over
 from tests.support.logs import Log, sessionless
 
 SECRET = SecretStr("Zx81")

@@ -182,9 +182,9 @@ async def test_state_made_by_other_code_is_replaced(world: SimulatedCluster) -> 
     await wait_for_equal_states(world)
     host = follower_of(world)
     applier = host.node._replicas[META_GROUP].applier
-    applier._origin = Origin(applier.origin.code, 7)
+    applier.gate.origin = Origin(applier.gate.origin.code, 7)
     corrupt_state(host)
-    await until(lambda: applier.origin.lineage == 0)
+    await until(lambda: applier.gate.origin.lineage == 0)
     await add(world, 1)
     await wait_for_equal_states(world)
     assert host.node.query(META_GROUP, 1, encode_call(Tally.read, "x")).body == b"\x15", "21 were added"

@@ -291,7 +291,7 @@ def test_migrate_and_the_scripts_are_one_transaction(fails_in: str) -> None:
 
     log, applier = Log(), Applier(Emptied, versions=Versions(LEVEL, 1))
     feed(applier, [log.entry(sessionless(encode_call(Plain.add, "kept"))), log.rise(version=2)])
-    assert applier.failed_migration is not None
+    assert applier.migrations.failed is not None
     assert applier.machine.rows() == ["kept"]
     assert not applier.machine.db.execute("select 1 from sqlite_master where name = 'more'").fetchall()
 

@@ -1,15 +1,13 @@
 """Upgrade checks, and the helper process, on classes with tables."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from raftlog import CheckFailed, Machine, Table, check_upgrade, command, encode_call
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.old_state import OldCodeUnusable, Setup
 from raftlog.machine.key_routes import keys_in_state
-from raftlog.upgrade import renamed_attributes
+from raftlog.machine.taking_over import renamed_attributes
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
 from raftlog.upgrade.flatten import state_leaves
 from raftlog.upgrade.helper import HelperProcess, HelperState
 from tests.support.codes import code_named
@@ -64,10 +62,9 @@ def test_a_renamed_table_and_a_changed_last_row_are_found(new, problem):
 
 
 @pytest.mark.parametrize("new", [Renamed, InTable])
-def test_a_renamed_table_is_found_in_a_snapshot_alone(new, monkeypatch, tmp_path):
-    monkeypatch.setattr(renamed_attributes, "read_snapshot", lambda *_: snapshot_with(3))
-    found = renamed_attributes.find_renamed_attribute(new, SimpleNamespace(group=0), tmp_path, tmp_path)
-    assert ("other" in found) == (new is Renamed)
+def test_a_renamed_table_is_found_in_a_snapshot_alone(new, tmp_path):
+    found = renamed_attributes.find_renamed_attribute(new, 0, lambda: snapshot_with(3), tmp_path)
+    assert found == ((new.name, "rows", "other") if new is Renamed else None)
 
 
 def test_samples_read_only_the_ends_of_a_table(monkeypatch):

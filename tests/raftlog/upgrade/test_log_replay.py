@@ -98,11 +98,13 @@ class Log:
 
     def record(self) -> "Log":
         self._append(EntryKind.NO_OP, MARK)
-        return self._append(EntryKind.NO_OP, encode_record(Record(self._applier.marked, self._surroundings)))
+        return self._append(
+            EntryKind.NO_OP, encode_record(Record(self._applier.gate.marked, self._surroundings))
+        )
 
     def deploy(self, machine: type) -> "Log":
         self._append(EntryKind.NO_OP, MARK)
-        marked, pieces, self._applier = self._applier.marked, self.snapshot(), Applier(machine)
+        marked, pieces, self._applier = self._applier.gate.marked, self.snapshot(), Applier(machine)
         self._applier.restore(pieces)
         return self._append(
             EntryKind.NO_OP, encode_record(Switch(marked, self._surroundings, code_of(machine)))

@@ -7,9 +7,9 @@ from raftlog.checks.command_log import START, entry_for
 from raftlog.checks.division import dry_run_division
 from raftlog.core.entry import Command, encode_commands
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import command_to_fire
+from raftlog.machine.dividing.children import Division
 from raftlog.machine.split_risks import BOUND_SESSIONS
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from statemachines.kv import HistoryLimits, KeyValue, Put

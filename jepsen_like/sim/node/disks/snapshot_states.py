@@ -108,7 +108,7 @@ class SnapshotStates:
                     self._context.trace.count("event/command-after-seal")
                 if seal is not None:
                     check_stays_sealed(applier, seal)
-                if (group.id, entry.index, applier.origin) in self._hashes:
+                if (group.id, entry.index, applier.gate.origin) in self._hashes:
                     self._compare(group.id, entry.index, applier)
                 if entry.index == last and encoded_state(applier) != state:
                     raise Violation("I13", f"{name} has another state after {last} than the log gives")
@@ -117,7 +117,7 @@ class SnapshotStates:
 
     def _compare(self, group: GroupId, index: Index, applier: Applier) -> None:
         state = hash_of(applier)
-        known, holder = self._hashes[group, index, applier.origin]
+        known, holder = self._hashes[group, index, applier.gate.origin]
         if known != state:
             raise Violation(
                 "I13", f"{holder} keeps a state at {index} of hash {known:x}, the log gives {state:x}"

@@ -1,13 +1,14 @@
 """The scratch files of tables: sizes under which a few rows reach SQLite, and damage to the stored records."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, Literal
 from unittest.mock import patch
 
 from raftlog.machine.atomic import rows, transaction
 from raftlog.machine.atomic.row_file import RowFile
+from raftlog.machine.atomic.store import store_of
 
 FILE_READS = "effect/record-read-from-file"
 
@@ -30,6 +31,11 @@ def small_buffers(counts: Counter[str], *, buffer_bytes: int = 300) -> Iterator[
         patch.object(RowFile, "find", count_and_find),
     ):
         yield
+
+
+def damage_files(machines: Iterable[object], how: Literal["flip", "lose"]) -> list[RowFile]:
+    """Damage the tables of these state machines, and return the files that had records."""
+    return [store.file for store in map(store_of, machines) if store and damage_records(store.file, how)]
 
 
 def damage_records(file: RowFile, how: Literal["flip", "lose"]) -> int:

@@ -154,8 +154,8 @@ class ObservedNode(Node):
 
     def _report_applied(self, applier: Applier, on_applied: Callable[[Entry], None], entry: Entry) -> None:
         if not self._silent:
-            is_named = applier.deployment is not None
-            report_run(self._context, applier.group, self._name, applier.code, entry, is_named)
+            is_named = applier.gate.deployment is not None
+            report_run(self._context, applier.group, self._name, applier.gate.code, entry, is_named)
         on_applied(entry)
 
     async def close_group(self, group: GroupId) -> None:

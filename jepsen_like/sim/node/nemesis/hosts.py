@@ -8,12 +8,11 @@ from jepsen_like import faults
 from jepsen_like.faults import Skipped
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
 from jepsen_like.sim.node.disks.damage import damage, damage_snapshot
-from jepsen_like.sim.node.disks.table_files import damage_records
+from jepsen_like.sim.node.disks.table_files import damage_files
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
 from jepsen_like.sim.node.world import World
 from raftlog.core.ids import META_GROUP, Micros
-from raftlog.machine.atomic.store import store_of
 from raftlog.util.failpoints import parse
 
 STOP_TIMEOUT: Micros = 15_000_000
@@ -193,8 +192,7 @@ class HostFaults:
         host = self._host(fault.node)
         if (node := host.node) is None:
             raise Skipped(f"{host.name} does not run")
-        stores = (store_of(node.applier_of(group).machine) for group in node.groups())
-        files = [store.file for store in stores if store and damage_records(store.file, fault.how)]
+        files = damage_files((node.applier_of(group).machine for group in node.groups()), fault.how)
         if not files:
             raise Skipped(f"{host.name} has no records in a file")
 

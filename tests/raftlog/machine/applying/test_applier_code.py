@@ -5,9 +5,9 @@ import pytest
 from jepsen_like.sim.machines.journals import Journals
 from raftlog.core.deployment import MARK, Record, Switch, encode_record
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.children import Division
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.calls import encode_call
+from raftlog.machine.dividing.children import Division
 from raftlog.machine.seal import SealAction, SealChange
 from tests.raftlog.node.deploying.support import ENVIRONMENT, Dearer, Till
 from tests.support.codes import code_named
@@ -30,7 +30,7 @@ def test_the_state_reaches_other_code_only_as_a_snapshot_right_before_a_switch()
     feed(old, [switch(log, OLD), log.entry(PAY)])
     too_early = snapshot(old)
     feed(old, [log.entry(PAY), log.no_op(MARK)])
-    switch(log, NEW, old.marked)
+    switch(log, NEW, old.gate.marked)
     log.entry(PAY)
 
     with pytest.raises(OtherCode):
@@ -50,21 +50,22 @@ def test_the_state_reaches_other_code_only_as_a_snapshot_right_before_a_switch()
 def test_a_record_stops_a_replay_whose_state_differs(monkeypatch):
     log, lived, replayed = Log(), Applier(Till, code=OLD), Applier(Till, code=OLD)
     feed(lived, [switch(log, OLD), log.entry(PAY), log.no_op(MARK)])
-    record = log.no_op(encode_record(Record(lived.marked, ())))
+    record = log.no_op(encode_record(Record(lived.gate.marked, ())))
     lived.apply(record)
     monkeypatch.setitem(ENVIRONMENT, "tax", 7)
     feed(replayed, log.entries[:-1])
-    assert replayed.digest == lived.marked.results, "no result shows the difference"
+    assert replayed.digest == lived.gate.marked.results, "no result shows the difference"
     with pytest.raises(ReplayDiffers):
         replayed.apply(record)
-    replayed.checks_digests_after = record.index
+    replayed.gate.checks_digests_after = record.index
     replayed.apply(record)
 
 
 def test_children_differ_if_a_switch_comes_between_two_divisions_of_a_sealed_state():
     log, parent = Log(), Applier(Journals, code=OLD)
     parent.apply(log.entry(sessionless(encode_call(Journals.append, "a", "b"))))
-    parent._change_seal(SealChange(SealAction.SEAL, cluster=1, attempt=1))
+    parent.apply(log.entry(SealChange(SealAction.SEAL, cluster=1, attempt=1).command))
+    assert parent.seal is not None
     digests = set()
     for _ in range(3):
         first, _ = Division({0: 1, 1: 2}, 2).of_snapshot(parent, snapshot(parent))

@@ -107,15 +107,15 @@ def test_after_a_failed_migration_the_old_class_stays():
     assert applier.machine.stock == ["egg", "egg", "egg", "jam"]
     assert [(fault.method, fault.has_caller) for fault in faults] == [("Shop.migrate", False)]
     failed = FailedMigration(2, 2, "KeyError: 'egg'")
-    assert applier.failed_migration == failed
+    assert applier.migrations.failed == failed
 
     saved = list(applier.write(applier.capture()))
     restarted, corrected = Applier(Broken), Applier(Corrected)
     for each in (restarted, corrected):
         each.restore(saved)
-        assert each.failed_migration == failed
+        assert each.migrations.failed == failed
     corrected.apply(log.rise(version=3))
-    assert corrected.failed_migration is None
+    assert corrected.migrations.failed is None
     assert corrected.machine.stock == {"egg": 3, "jam": 1}
 
 
@@ -125,7 +125,7 @@ def test_a_migration_that_failed_under_an_earlier_release_is_reported():
     applier.apply(Log().entry(sessionless(ADD)))
     later = Applier(Shop)
     later.restore(applier.write(applier.capture()))
-    assert later.failed_migration == FailedMigration(2)
+    assert later.migrations.failed == FailedMigration(2)
 
 
 @pytest.mark.parametrize("alone", [KeyError(1), OSError(5, "a disk")])
@@ -172,10 +172,10 @@ def test_a_state_records_which_code_made_it():
     edited.class_versions.code = twin.class_versions.code = 7  # as if its source had changed
     for each in (same, edited, twin):
         each.restore(saved)
-    assert same.origin == one.origin
-    assert edited.origin == twin.origin
-    assert edited.origin.code == 7
-    assert edited.origin.lineage != one.origin.lineage
+    assert same.gate.origin == one.gate.origin
+    assert edited.gate.origin == twin.gate.origin
+    assert edited.gate.origin.code == 7
+    assert edited.gate.origin.lineage != one.gate.origin.lineage
 
 
 def test_a_command_that_was_invalid_when_logged_is_never_applied():
@@ -268,5 +268,5 @@ class Unsavable(Shop, predecessor=OldShop):
 def test_a_migration_that_fails_leaves_the_old_state_whole(machine):
     log, applier = Log(), Applier(machine, versions=Versions(LEVEL, 1))
     feed(applier, [log.entry(sessionless(ADD)), log.rise(version=2)])
-    assert applier.failed_migration is not None
+    assert applier.migrations.failed is not None
     assert (type(applier.machine), applier.machine.stock) == (OldShop, ["egg"])

@@ -410,7 +410,7 @@ def test_a_migration_is_judged_by_the_new_state(container, correct):
     if correct is round:
         assert node.state.sales[0].cents == 850
     else:
-        assert "0.85" in blamed_line(node.applier.failed_migration)
+        assert "0.85" in blamed_line(node.applier.migrations.failed)
         assert node.state.orders[0].cents == 1000
 
 

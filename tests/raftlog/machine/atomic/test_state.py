@@ -13,16 +13,16 @@ import pytest
 
 from raftlog import Machine, Table
 from raftlog.core.deployment import Switch, encode_record
-from raftlog.machine.applying import table_takeover
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.atomic.state import MAGIC
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
-from tests.raftlog.machine.applying.test_takeover import CappedRow, NarrowerRow, Row, WiderRow, snapshot
+from raftlog.machine.taking_over import table_takeover
+from raftlog.machine.taking_over.takeover import StateLost, Takeover
+from tests.raftlog.machine.taking_over.test_takeover import CappedRow, NarrowerRow, Row, WiderRow, snapshot
 from tests.support.codes import code_named
 from tests.support.logs import Log
 
@@ -63,7 +63,7 @@ def shop(kind="table", key=str, value=Row, *, name="rows", predecessor=None, **m
 
 def filled(machine, rows=ROWS):
     applier = Applier(machine, code=code_named("Old"))
-    applier.apply(Log().no_op(encode_record(Switch(None, (), applier.code, stored_names(machine)))))
+    applier.apply(Log().no_op(encode_record(Switch(None, (), applier.gate.code, stored_names(machine)))))
     applier.machine.rows, applier.machine.sold = dict(rows), 7
     return applier
 

@@ -9,9 +9,10 @@ import pytest
 
 from raftlog import Machine, QuotaUsage, Table, command, query
 from raftlog.admin import Refused
-from raftlog.machine.applying.atomic_access import find_store, for_other_threads
 from raftlog.machine.atomic.row_file import RowFile
+from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import encode_call
+from raftlog.machine.state_kinds import for_other_threads
 from raftlog.node.conditions import Notice, Problem
 from raftlog.storage import DiskError
 from raftlog.testing.server import SimPorts
@@ -65,7 +66,7 @@ def run(scenario, machine=Counts, **options):
 
 
 def damage(machine):
-    file = find_store(machine).file
+    file = store_of(machine).file
     os.truncate(file.path, 4096)
     file._connection.execute("pragma shrink_memory")
     return file.path
@@ -195,7 +196,7 @@ def test_a_comparison_names_the_table_and_repairs_it():
         await wait_for_equal_states(world)
         assert leader.counts.differences.keys() & {"counts", "other"} == {"counts"}
         assert machine_of(host).total() == 100
-        assert not find_store(wrong).file.path.exists()
+        assert not store_of(wrong).file.path.exists()
 
     run(scenario)
 
@@ -240,7 +241,7 @@ def test_a_notice_names_a_large_attribute():
         await client.call(Notes.write_note, 3)
         assert not conditions(host)
         assert host.node.replica(0).quota.usage().used == 1
-        assert not find_store(machine_of(host)).transaction
+        assert not store_of(machine_of(host)).transaction
 
     run(scenario, Notes, nodes=1)
 

@@ -255,7 +255,7 @@ class Migrated(BadlyMigrated, predecessor=Till):
 async def test_a_failed_migration_runs_again_with_the_corrected_code(world):
     await pay(world)
     await restart(world, BadlyMigrated, *world.hosts)
-    await until(lambda: node_of(leader_of(world)).replica(0).applier.failed_migration, 30)
+    await until(lambda: node_of(leader_of(world)).replica(0).applier.migrations.failed, 30)
     assert await pay(world) == [1]
     await restart(world, Migrated, *world.hosts)
     await wait_until_in_force(*world.hosts)

@@ -200,7 +200,7 @@ async def test_no_doubt_where_states_are_not_compared(world: SimulatedCluster) -
     away, other = (host for host in world.hosts if host is not leader)
     await away.crash()
     assert leader.node is not None
-    other.node._replicas[META_GROUP].applier._origin = Origin(7, 7)
+    other.node._replicas[META_GROUP].applier.gate.origin = Origin(7, 7)
     await asyncio.sleep(2)
     async with asyncio.timeout(1):
         [failed] = await submit(leader.node, [Command(0, 0, 0, 1, 1, encode_call(Counters.stumble))]).wait()

@@ -14,11 +14,8 @@ import msgspec
 from raftlog.core.deployment import StoredNames
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.applying.old_state import OldCodeUnusable
 from raftlog.machine.code.stored_names import ChangedMeanings
-from raftlog.machine.division import unwrapped_class, unwrapped_machine
 from raftlog.machine.event import encode_event
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
@@ -30,14 +27,16 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import detect_composed, detect_tables
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader, write_stream
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import discard_machine, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import UNSET_KEY
 from raftlog.util.text import describe_error
 
 if TYPE_CHECKING:
-    from raftlog.machine.applying.table_takeover import TableTakeover
     from raftlog.machine.atomic.state import SavedRows, TableHead
+    from raftlog.machine.taking_over.table_takeover import TableTakeover
 
 _MAX_SHOWN = 60
 """The max characters of a value in a message."""
@@ -261,8 +260,8 @@ class Takeover:
         is_rehearsal: bool,
     ) -> None:
         """Add the `dicts` that become tables, and the snapshot's `tables`, to a state with all other attributes."""
-        from raftlog.machine.applying.table_takeover import TableTakeover
         from raftlog.machine.atomic.conversion import encode_as_dict
+        from raftlog.machine.taking_over.table_takeover import TableTakeover
 
         loader = self._tables = self._tables or TableTakeover(self._applier.class_versions.folder)
         try:

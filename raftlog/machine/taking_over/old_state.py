@@ -15,13 +15,13 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.class_versions import discard_machine
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState, StateView
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes, digest_for_mark
 from raftlog.machine.event import Emitted
 from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -78,8 +78,8 @@ class OldState:
             code=setup.code,
             checks_code=setup.code is not None,
         )
-        applier.checks_digests_after = setup.checks_digests_after
-        applier.digests_mark = lambda index: False  # see `_digest_mark`
+        applier.gate.checks_digests_after = setup.checks_digests_after
+        applier.gate.digests_mark = lambda index: False  # see `_digest_mark`
         self._view: StateView | None = None
         """The state at the last entry, if that is a mark."""
         self._listed: GroupList | None = None
@@ -113,16 +113,16 @@ class OldState:
             difference = str(error)
         listed, self._listed = self._listed, applier.group_list
         groups = self._listed if self._listed is not listed and self._listed.changes else None
-        return Progress(replayed, applier.deployment, applier.marked, groups, next_code, difference)
+        return Progress(replayed, applier.gate.deployment, applier.gate.marked, groups, next_code, difference)
 
     def _digest_mark(self) -> None:
         """Digest the state from a view that `write` can use too, because commands may be waiting for both."""
         applier = self.applier
-        assert applier.marked is not None, "a mark was applied"
-        if applier.deployment is not None and applier.deployment.code.id:
+        assert applier.gate.marked is not None, "a mark was applied"
+        if applier.gate.deployment is not None and applier.gate.deployment.code.id:
             self._view = applier.capture()
             state = applier.run_isolated(digest_for_mark(applier.machine, self._view.machine))
-            applier.marked = msgspec.structs.replace(applier.marked, state=state)
+            applier.gate.marked = msgspec.structs.replace(applier.gate.marked, state=state)
 
     def write(self) -> Iterator[bytes | SharedFile]:
         """Return the stream of a snapshot of the current state."""

@@ -13,10 +13,11 @@ import xxhash
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
-from raftlog.machine.applying.workspace import Workspace
-from raftlog.machine.division import NotDivisible, Owns, keep_keys, skip_foreign_rows, unwrapped_class
+from raftlog.machine.dividing.workspace import Workspace
+from raftlog.machine.division import NotDivisible, Owns, keep_keys, skip_foreign_rows
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, shard_of
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.typed_machine import method_name_in
 
 _FAN_OUT = 4
@@ -94,8 +95,8 @@ class Division:
             return Division({shard: self._children[shard] for shard in part}, self._shards)
         copy.digest = state_digest(copy, in_parts=False)().digest
         # Replicas that divided the state before and after a switch under the seal disagree about the child's code.
-        if copy.deployment is not None and copy.deployment.since == copy.applied.index:
-            copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.deployment.number, copy.digest)
+        if copy.gate.deployment is not None and copy.gate.deployment.since == copy.applied.index:
+            copy.digest = xxhash.xxh3_64_intdigest(b"%d" % copy.gate.deployment.number, copy.digest)
         return None
 
     def _owns_call(self, copy: Applier, part: set[int], body: bytes) -> bool:

@@ -13,10 +13,9 @@ from xxhash import xxh3_64_intdigest
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.atomic_access import remove_tables
-from raftlog.machine.division import stored_state
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -146,7 +145,7 @@ def _disk_failures() -> Iterator[None]:
 
 
 def _failure_of(copy: Applier) -> str:
-    return "" if (stored := stored_state(copy.machine)) is None else stored.failure
+    return access_to(copy.machine).failure
 
 
 def _remove(copies: list[Applier], folder: Path | None) -> None:
@@ -162,5 +161,5 @@ def _free(copy: Applier) -> None:
     used = copy.machine
     with suppress(LocalFailure, *USER_ERRORS):
         copy.reset()
-    remove_tables(used)
-    remove_tables(copy.machine)
+    access_to(used).release()
+    access_to(copy.machine).release()

@@ -20,12 +20,12 @@ from raftlog import Context, Event, Machine, Table, command, handler
 from raftlog.core.deployment import Switch, encode_record
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.takeover import StateLost, Takeover
 from raftlog.machine.builtin.outbox import Declaration
 from raftlog.machine.calls import encode_call
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.event import Emitted
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.taking_over.takeover import StateLost, Takeover
 from statemachines.kv import KeyValue
 from tests.support.codes import code_named
 from tests.support.logs import Log, sessionless
@@ -82,7 +82,7 @@ def old() -> Applier:
 
 def deployed(machine: type[Machine], log: Log) -> Applier:
     applier = Applier(machine, code=code_named("Old"), versions=Versions(LEVEL, 1))
-    applier.apply(log.no_op(encode_record(Switch(None, (), applier.code, stored_names(machine)))))
+    applier.apply(log.no_op(encode_record(Switch(None, (), applier.gate.code, stored_names(machine)))))
     return applier
 
 
@@ -503,7 +503,7 @@ def test_a_pending_timer_keeps_the_default_of_a_newer_parameter(before, after):
 
     old = deployed(Bank, log := Log())
     old.apply(log.entry(sessionless(encode_call(Bank.lend))))
-    old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(lender(before))))))
+    old.apply(log.no_op(encode_record(Switch(None, (), old.gate.code, stored_names(lender(before))))))
     take_over(old, lender(before))
     with pytest.raises(StateLost, match=r"lend\.rate would change"):
         take_over(old, lender(after))
@@ -526,7 +526,7 @@ def test_a_pending_timer_must_not_depend_on_a_factory_that_may_have_changed():
     old = deployed(first := lender(), log := Log())
     old.apply(log.entry(sessionless(encode_call(first.lend, None))))
     take_over(old, with_rate(1))
-    old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(with_rate(1))))))
+    old.apply(log.no_op(encode_record(Switch(None, (), old.gate.code, stored_names(with_rate(1))))))
     with pytest.raises(StateLost, match=r"Loan\.rate would get its value from a default factory"):
         take_over(old, with_rate(2))
 
@@ -652,7 +652,7 @@ def test_the_parameters_of_a_pending_timer_must_keep_their_order():
         def move(self, target: str, source: str) -> None: ...
 
     log, old = Log(), Applier(Before, code=code_named("Old"))
-    old.apply(log.no_op(encode_record(Switch(None, (), old.code, stored_names(Before)))))
+    old.apply(log.no_op(encode_record(Switch(None, (), old.gate.code, stored_names(Before)))))
     take_over(old, After)
     old.apply(log.entry(sessionless(encode_call(Before.move_later))))
     with pytest.raises(StateLost, match=r"move\.source would turn into move\.target"):

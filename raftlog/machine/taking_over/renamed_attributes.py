@@ -7,38 +7,41 @@ from pathlib import Path
 
 import msgspec
 
+from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import detect_composed, detect_tables
 from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.machine.state_machine import StateMachine
-from raftlog.node.replay.file_readers import read_snapshot
-from raftlog.storage.snapshots import Manifest
-from raftlog.upgrade.report import rename_text
 
 
 def find_renamed_attribute(
-    make: Callable[[], StateMachine], snapshot: Manifest, directory: Path, folder: Path | None
-) -> str:
-    """Describe a saved attribute that the class ignores, although the value fits a new attribute; "" if there is none.
+    make: Callable[[], StateMachine],
+    group: GroupId,
+    read: Callable[[], Iterable[bytes | SharedFile]],
+    folder: Path | None,
+) -> tuple[str, str, str] | None:
+    """Find a saved attribute that the class ignores, although the value fits a new attribute.
 
-    `directory` is the data directory, and `folder` holds the state's files.
+    `read` returns the snapshot's stream, and `folder` holds the state's files. The result has the names of the state
+    machine, the old attribute and the new attribute.
     """
-    applier = Applier(make, group=snapshot.group, folder=folder)
-    reader = StreamReader(read_snapshot(directory, snapshot))
+    applier = Applier(make, group=group, folder=folder)
+    reader = StreamReader(read())
     version = reader.head().machines[-1][1]
     for _ in reader.parts():  # the built-in tables
         pass
     if (state := applier.class_versions.class_at(version)._state) is None or not state.by_name:
-        applier.rebuild(read_snapshot(directory, snapshot))  # raises if the class cannot restore it
-        return ""
+        applier.rebuild(read())  # raises if the class cannot restore it
+        return None
     has_tables, parts = detect_tables(reader.parts())
     if has_tables:
         machine, saved = applier.class_versions.new_machine(version), _with_first_rows(parts)
     else:
-        machine = applier.rebuild(read_snapshot(directory, snapshot)).machine
+        machine = applier.rebuild(read()).machine
         is_composed, parts = detect_composed(parts)
         if is_composed:
-            return ""
+            return None
         saved = msgspec.msgpack.decode(b"".join(parts), type=dict[str, msgspec.Raw])
     ignored = [name for name in saved if name not in state.names]
     initial = {name: getattr(applier.machine, name, None) for name in state.names if name not in saved}
@@ -46,8 +49,8 @@ def find_renamed_attribute(
         with suppress(ValueError):  # the value has another type
             state.restore(machine, [msgspec.msgpack.encode({new: saved[old]})])
             if getattr(machine, new) != initial[new]:
-                return rename_text(machine.name, "", old, new)
-    return ""
+                return machine.name, old, new
+    return None
 
 
 def _with_first_rows(chunks: Iterable[bytes]) -> dict[str, msgspec.Raw]:

@@ -1,0 +1,84 @@
+"""`Migrations`, which brings a group's state to the versions that its log has reached."""
+
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from raftlog.core.entry import Entry
+from raftlog.core.ids import Index
+from raftlog.core.versions import COMPARES_MIGRATIONS, KEEPS_EFFECTS, Versions
+from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.applying.command_runner import CommandRunner
+from raftlog.machine.applying.entry_clock import EntryClock
+from raftlog.machine.applying.faults import CallInterrupted, FaultReport
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.stream_format import FailedMigration
+from raftlog.machine.state_machine import ApplyStopped, StateMachine
+from raftlog.util.text import describe_error
+
+
+class Migrations:
+    """Owns the versions in force, and runs the migration or repair that a change of them requires."""
+
+    def __init__(
+        self,
+        class_versions: ClassVersions,
+        runner: CommandRunner,
+        clock: EntryClock,
+        versions: Versions,
+        on_failure: Callable[[BaseException], None],
+    ) -> None:
+        """`on_failure` receives the error of a migration that replicas must compare."""
+        self._class_versions = class_versions
+        self._runner = runner
+        self._clock = clock
+        self._on_failure = on_failure
+        self.versions = versions
+        self.failed: FailedMigration | None = None
+        """The failed migration that keeps an older class of the state machine running, if any."""
+        self.is_running = False
+
+    def adopt(self, versions: Versions, index: Index) -> None:
+        """Adopt the versions of a new membership, and migrate to a newer class of the state machine if one is due."""
+        if (seal := self._runner.seal) is not None and not seal.is_released:
+            self._runner.seal = msgspec.structs.replace(seal, command_version=versions.command_version)
+            versions = Versions(versions.level, self.versions.command_version)
+        previous, self.versions = self.versions, versions
+        self._runner.set_level(versions.level)
+        if versions.command_version != previous.command_version:
+            self.migrate(index)
+
+    def migrate(self, index: Index) -> None:
+        """Migrate to the class of the versions in force, after the entry at `index`. Raises ApplyStopped."""
+        versions, method = self.versions, f"{self._class_versions.name}.migrate"
+        self.is_running = True
+        migrate: Callable[..., StateMachine] = self._class_versions.migrate
+        if self._runner.mistyped is not None:
+            migrate = partial(
+                self._runner.mistyped.run, self._class_versions.class_at(versions.command_version), migrate
+            )
+        try:
+            machine = migrate(self._runner.machine, versions.command_version, versions.level)
+        except (MemoryError, LocalFailure, CallInterrupted) as error:
+            self._runner.stopped = ApplyStopped(index, 0, method, error)
+            raise self._runner.stopped from error
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - all replicas fail, and keep the old class
+            self.failed = FailedMigration(versions.command_version, index, describe_error(error))
+            if versions.level >= COMPARES_MIGRATIONS:  # the migration may have failed on this replica only
+                self._on_failure(error)
+            self._runner.on_fault(FaultReport(index, None, method, error, has_caller=False))
+            return
+        finally:
+            self.is_running = False
+        self.failed = None
+        if machine is not self._runner.machine:
+            self._runner.replace_machine(machine, versions.level)
+
+    def repair_timers(self, previous_level: int, entry: Entry) -> None:
+        """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""
+        if previous_level < KEEPS_EFFECTS <= self.versions.level and self._runner.seal is None:
+            context = self._runner.context  # a migration may just have replaced the context
+            context.index, context.log_time = entry.index, entry.log_time
+            context.left_out, context.version = self._clock.offset, self.versions.command_version
+            self._runner.repair_timers()

@@ -1,0 +1,97 @@
+"""`QueryRunner`, which answers queries from a group's current state."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from raftlog.core.entry import Command
+from raftlog.core.ids import Index
+from raftlog.machine.applying.command_checks import CommandChecks
+from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, CommandRunner
+from raftlog.machine.applying.default_dicts import remove_added_keys
+from raftlog.machine.applying.faults import (
+    FaultReport,
+    QueryCancelled,
+)
+from raftlog.machine.applying.isolation import Isolation
+from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.state_machine import (
+    AnswerBeside,
+    AnswerLater,
+)
+
+R = TypeVar("R")
+_BAD_COMMAND = Kind.BAD_COMMAND
+
+
+class QueryRunner:
+    """Runs queries between two commands, and turns their undeclared exceptions into results."""
+
+    def __init__(
+        self, runner: CommandRunner, isolation: Isolation, checks: CommandChecks, applied: Callable[[], Index]
+    ) -> None:
+        self._runner = runner
+        self._isolation = isolation
+        self._checks = checks
+        self._applied = applied
+        self.explains_faults = False
+        """Whether the result of a query names its undeclared exception."""
+        self.count = 0
+        """The number of queries that have begun."""
+        self.running: bytes | None = None
+        """The body of the query that is running now."""
+
+    def run_batch(self, work: Callable[[Callable[[int, bytes], Result]], R]) -> R:
+        """Call `work` with a function that answers queries, given a state machine's number and a body.
+
+        Use this for batches: setting up the isolation costs as much as a query.
+        """
+        return self._isolation.run_queries(work, self._run_query)
+
+    def abandon(self) -> str:
+        """Stop reporting the running query, whose thread is abandoned, and return the name of its method."""
+        body, self.running = self.running, None
+        return self._runner.machine.name if body is None else self._runner.machine.method_of(body)
+
+    def _run_query(self, machine: int, body: bytes) -> Result:
+        target, isolation = self._checks.machine_of(machine), self._isolation
+        if target is None:
+            return NO_MACHINE
+        self.count += 1
+        self.running = body
+        sizes = self._runner.default_dicts.sizes() if self._runner.default_dicts else ()
+        try:
+            result = (
+                isolation.run_alone(target.query, body, is_query=True)
+                if isolation.isolates_calls
+                else target.query(body)
+            )
+            if result.kind is _BAD_COMMAND:  # a query is not replicated, so the reason can be detailed
+                unversioned = Command(0, 0, 0, machine, target.version, body)
+                return self._checks.explain_rejection(unversioned, is_query=True) or result
+            return result
+        except AnswerBeside as slow_query:
+            raise AnswerBeside(
+                partial(self._run_background_query, slow_query.work, target.method_of(body))
+            ) from None
+        except AnswerLater:
+            raise
+        except BaseException as error:  # noqa: BLE001 - a failing query must not take the node down
+            return self._report_query_fault(target.method_of(body), error)
+        finally:
+            if self.running is body:  # otherwise this query was abandoned, and another may be running
+                self.running = None
+                if sizes:
+                    remove_added_keys(sizes)
+
+    def _run_background_query(self, work: Callable[[], Result], method: str) -> Result:
+        try:
+            return self._isolation.run_alone(work)
+        except QueryCancelled:
+            return refusal(Kind.FAILED, "the query was cancelled, because its caller no longer waits")
+        except BaseException as error:  # noqa: BLE001 - as in `_run_query`
+            return self._report_query_fault(method, error)
+
+    def _report_query_fault(self, method: str, error: BaseException) -> Result:
+        self._runner.on_fault(report := FaultReport(self._applied(), None, method, error))
+        return report.as_reply() if self.explains_faults else FAULT

@@ -1,0 +1,179 @@
+"""The `StateAccess` of atomic classes, which works on the `Store`, mostly without decoding values."""
+
+import weakref
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from itertools import chain, compress, islice
+from typing import Any, Final, TypeVar
+
+from raftlog.machine.atomic.key_codec import END, FIRST, KeyCodec
+from raftlog.machine.atomic.rows import Batch
+from raftlog.machine.atomic.store import STORE, Store
+from raftlog.machine.atomic.transaction import Mode
+from raftlog.machine.shard_key import shard_of_key
+from raftlog.machine.state_kinds import MisplacedRows, StateAccess, unwrapped_machine
+from raftlog.machine.state_machine import StateMachine
+
+_MAX_KEYS: Final = 100
+_ROWS_AT_EACH_END: Final = 100
+_TABLE_BYTES: Final = 512 << 10
+"""The memory for the buffers and caches of tables, expressed in bytes of encoded state."""
+T = TypeVar("T")
+
+
+class AtomicAccess(StateAccess):
+    """The access to an instance whose attributes and tables are bytes between calls."""
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.machine = machine
+        self._inner: Any = unwrapped_machine(machine)
+        self._store: Store = getattr(self._inner, STORE)
+
+    def read(self, work: Callable[[], T]) -> T:
+        return self._store.run(self._inner, Mode.QUERY, work)
+
+    def values(self) -> dict[str, Any]:
+        values = {name: getattr(self._inner, name, None) for name in self._inner._state.names}
+        return values | {name: self._outer_rows(name) for name in self._store.tables}
+
+    def sample_row_keys(self) -> Iterable[list[Any]]:
+        return (list(self._outer_rows(name)) for name in self._store.tables)
+
+    def _outer_rows(self, name: str) -> dict[Any, Any]:
+        rows = getattr(self._inner, name).items()
+        last = list(islice(reversed(rows), _ROWS_AT_EACH_END)) if len(rows) > _ROWS_AT_EACH_END else []
+        return dict(chain(islice(rows, _ROWS_AT_EACH_END), reversed(last)))
+
+    def sample(self, count: int) -> Iterator[object]:
+        self._store.store_standing()
+        for name, data in sorted(self._store.attributes.items()):
+            yield self._store.decode_attribute(name, data)
+        for table in self._store.tables.values():
+            rows = islice(table.rows.scan(FIRST, END), 0, None, table.rows.count // count + 1)
+            yield {table.type.keys.unpack(key): table.type.values.decode(data) for key, data in rows}
+
+    def fingerprint(self, name: str) -> str:
+        self._store.store_standing()
+        table = self._store.tables.get(name)
+        return str(hash(self._store.attributes.get(name)) if table is None else table.rows.totals)
+
+    def live_values(self, names: Iterable[str]) -> dict[str, Any]:
+        return {name: getattr(self._inner, name) for name in names if name in self._store.tables}
+
+    def decoders(self, names: Iterable[str]) -> dict[str, Callable[[], Any]]:
+        decode, stored = self._store.decode_attribute, self._store.attributes
+        return {name: partial(decode, name, stored[name]) for name in names if name in stored}
+
+    @contextmanager
+    def intercept_codecs(self, decode: Callable[..., Any], encode: Callable[..., bytes]) -> Iterator[None]:
+        store: Any = self._store
+        store.decode_attribute = partial(decode, store.decode_attribute)
+        store.encode_attribute = partial(encode, store.encode_attribute)
+        try:
+            yield
+        finally:
+            del store.decode_attribute, store.encode_attribute
+
+    def check_savable(self, make: Callable[[], StateMachine]) -> None:
+        for name, value in self.values().items():
+            if name in self._store.tables:
+                for row in value.values():
+                    self._store.tables[name].type.values.to_store(row, is_strict=True)
+            else:
+                self._store.encode_attribute(name, value, True)
+
+    @property
+    def failure(self) -> str:
+        return self._store.file.failure
+
+    def table_sizes(self) -> dict[str, tuple[int, int]]:
+        return {name: (table.rows.count, table.rows.size) for name, table in self._store.tables.items()}
+
+    def encoded_sizes(self) -> dict[str, int]:
+        return {name: len(data) for name, data in self._store.attributes.copy().items()}
+
+    def digested_size(self, estimate: int) -> int:
+        return sum(self.encoded_sizes().values())  # each table has a running digest
+
+    def resident_size(self, estimate: int) -> int:
+        if not self._store.tables:
+            return estimate
+        return min(estimate, _TABLE_BYTES + sum(self.encoded_sizes().values()))
+
+    def keep_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
+        for name in filter(self._store.tables.__contains__, names):
+            self._store.store_standing()
+            table = self._store.tables[name]
+            if not all(owns(table.type.keys.unpack_first(key)) for key, _ in table.rows.scan(FIRST, END)):
+                view = table.rows.view(self._store.file.view())
+                with closing(view.file):
+                    table.rows.load(_owned(view.batches(), table.type.keys, owns))
+
+    def filter_restored_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
+        for name, table in self._store.tables.items():
+            if name in names:
+                self._store.row_filters[name] = partial(_owned, codec=table.type.keys, owns=owns)
+
+    def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> dict[str, MisplacedRows]:
+        watchers: dict[str, MisplacedRows] = {}
+        for name in filter(self._store.tables.__contains__, names):
+            rows = self._store.tables[name].rows
+            if not isinstance(rows.on_key, _KeyWatcher):
+                rows.on_key = _KeyWatcher(self._store, name, shard, shards)
+            watchers[name] = rows.on_key
+        return watchers
+
+    def view_releaser(self, view: Any) -> Callable[[], None] | None:
+        # All tables of a view share one file. A wrapper's view has a form of its own.
+        names = self._store.tables if self.machine is self._inner else ()
+        return next((view[name].file.close for name in names), None)
+
+    def release(self) -> None:
+        if self._store.tables:
+            self._store.file.close()
+
+
+class _KeyWatcher:
+    """Implements `MisplacedRows`."""
+
+    def __init__(self, store: Store, name: str, shard: int, shards: int) -> None:
+        self._store: Store = weakref.proxy(store)  # a reference cycle would delay the removal of the file
+        self._name = name
+        self._codec = store.tables[name].type.keys
+        self._shard = shard
+        self._shards = shards
+        self.keys: dict[bytes, Any] = {}
+        self.is_complete = False
+        self.changes = 0
+
+    def scan(self) -> Generator[list[bytes], None, None]:
+        view = self._store.tables[self._name].rows.view(self._store.file.view())
+
+        def read() -> Generator[list[bytes], None, None]:
+            with closing(view.file):
+                yield from (list(filter(self._is_misplaced, keys)) for keys, _ in view.batches())
+
+        return read()
+
+    def __call__(self, key: bytes, exists: bool) -> None:
+        if self._is_misplaced(key):
+            self.changes += 1
+            if not exists:
+                self.keys.pop(key, None)
+            elif len(self.keys) < _MAX_KEYS:
+                self.keys[key] = self._codec.unpack(key)
+            else:
+                self.is_complete = False
+
+    def _is_misplaced(self, key: bytes) -> bool:
+        try:
+            return shard_of_key(self._codec.unpack_first(key), self._shards) != self._shard
+        except (TypeError, ValueError):  # no call can have such a key
+            return False
+
+
+def _owned(batches: Iterable[Batch], codec: KeyCodec, owns: Callable[[Any], bool]) -> Iterator[Batch]:
+    for keys, values in batches:
+        if any(kept := list(map(owns, map(codec.unpack_first, keys)))):
+            yield list(compress(keys, kept)), list(compress(values, kept))

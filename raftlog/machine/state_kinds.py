@@ -1,0 +1,241 @@
+"""The one interface to the four kinds of state: attributes, tables, a class's own snapshot, and files.
+
+Code outside `raftlog.machine` never asks for the kind. It asks `traits_of` a class for the property that it needs, and
+uses an instance through `access_to`. The kinds overlap: an atomic class has attributes, and its tables are in a file.
+"""
+
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import lru_cache
+from typing import Any, Protocol, TypeVar
+
+from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_machine import StateMachine
+
+T = TypeVar("T")
+
+
+class StateTraits:
+    """What nodes and checks may assume about the states of a class."""
+
+    def __init__(self, machine: type[StateMachine]) -> None:
+        has_files, tables, saving = issubclass(machine, KeepsFiles), table_names(machine), machine._state
+        self.fits_in_memory = not has_files
+        """Whether a worker without a scratch folder can hold the state, and a node can afford a second copy."""
+        self.can_fork = not has_files
+        """Whether a forked process may read the state. If not, `capture` returns at once."""
+        self.survives_abandoned_query = not has_files
+        """Whether commands may go on while a stuck query still uses the state."""
+        self.has_costly_snapshots = has_files
+        """Whether snapshots must be spaced out, because the node itself writes them, however large they are."""
+        self.copies_need_disk = bool(tables)
+        """Whether the copies for a split or a check need a scratch folder."""
+        self.saves_every_attribute = saving is not None
+        self.saving_advice = (
+            "store it in the database or topics" if has_files else "annotate it in the class body"
+        )
+        """How to get the value of an unsaved attribute into snapshots."""
+        self.undoes_faults = is_atomic(machine)
+        """Whether a command that raises leaves even the attributes unchanged."""
+        self.rollback_advice = ", or add atomic=True to the class" if saving and saving.by_name else ""
+        """The clause that says how to get failed commands undone, if that is possible."""
+        self.decodes_in_calls = is_atomic(machine)
+        """Whether each call decodes and encodes what it uses, which makes tracing slow."""
+        self.implicit_errors = {"TableLimitExceeded"} if is_atomic(machine) else set[str]()
+        """The names of the errors that raftlog may declare for the commands."""
+        self.attribute_types: dict[str, Any] = getattr(
+            getattr(machine, "_attributes", None), "saved_types", {}
+        )
+        """What a snapshot holds for each attribute that is saved by name."""
+        self.sorted_attributes = tables
+        """The mappings that iterate in the order of their keys."""
+        self.answers_page_queries = bool(tables)
+        self.has_hidden_rows = any(name.startswith("_") for name in tables)
+        """Whether the class hides some stored data from callers who may only read."""
+
+
+traits_of: Callable[[type[StateMachine]], StateTraits] = lru_cache(maxsize=256)(StateTraits)
+
+
+class StateAccess:
+    """Reads, measures, divides and releases one instance's state between two calls. Methods may raise LocalFailure.
+
+    This implementation serves states that consist of ordinary objects, or that the class manages itself.
+    `raftlog.machine.atomic.access` has the implementation for states that are encoded between calls.
+    """
+
+    def __init__(self, machine: StateMachine) -> None:
+        self.machine = machine
+
+    # -- reading
+
+    def read(self, work: Callable[[], T]) -> T:
+        """Run work that reads the instance as a query would."""
+        return work()
+
+    def values(self) -> dict[str, Any]:
+        """Return the attributes by name. A table becomes a dict of its first and last rows."""
+        return vars(self.machine)
+
+    def sample(self, count: int) -> Iterator[object]:
+        """Yield objects that hold the state's values, with up to `count` evenly spaced rows of each table."""
+        yield self.machine
+
+    def sample_row_keys(self) -> Iterable[list[Any]]:
+        """Return the first and last keys of each table."""
+        return ()
+
+    def fingerprint(self, name: str) -> str:
+        """Return a text that changes with the content of an attribute."""
+        return repr(getattr(self.machine, name, None))
+
+    def live_values(self, names: Iterable[str]) -> dict[str, Any]:
+        """Return those of the attributes whose objects exist between calls."""
+        machine = unwrapped_machine(self.machine)
+        return {name: getattr(machine, name, None) for name in names}
+
+    def decoders(self, names: Iterable[str]) -> dict[str, Callable[[], Any]]:
+        """Return a function for each attribute that `live_values` omits. Any thread may call it to get a copy."""
+        return {}
+
+    def intercept_codecs(
+        self, decode: Callable[..., Any], encode: Callable[..., bytes]
+    ) -> AbstractContextManager[None]:
+        """Within a block, let calls fetch and store encoded attributes through these functions.
+
+        Each function gets the original function, and then its arguments: a name, and the bytes or the value.
+        """
+        return nullcontext()
+
+    def check_savable(self, make: Callable[[], StateMachine]) -> None:
+        """Raise if the present values could not be saved and restored. A command may be running."""
+        make().restore(list(self.machine.write(self.machine.capture())), self.machine.version)
+
+    def first_difference(
+        self, ours: Sequence[bytes], theirs: Sequence[bytes]
+    ) -> tuple[str, object, object] | None:
+        """Return the first place that differs between two snapshots of the class, and both values, if that is known."""
+        return None if self.machine._state is None else self.machine._state.first_difference(ours, theirs)
+
+    # -- health and size, which any thread may read during a call
+
+    @property
+    def failure(self) -> str:
+        """Why the state must be rebuilt, whichever thread has noticed that; empty if the state is sound."""
+        return ""
+
+    def table_sizes(self) -> dict[str, tuple[int, int]]:
+        """Return the rows and bytes of each table."""
+        return {}
+
+    def encoded_sizes(self) -> dict[str, int]:
+        """Return the bytes of each attribute that a call must decode to use it."""
+        return {}
+
+    def digested_size(self, estimate: int) -> int:
+        """Return the bytes that a digest reads, given an estimate of the whole state's encoded size."""
+        return estimate
+
+    def resident_size(self, estimate: int) -> int:
+        """Return the encoded bytes that a copy holds in memory, given an estimate of the whole state's size."""
+        return estimate
+
+    # -- dividing; each method ignores the names of attributes that are in memory
+
+    def keep_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
+        """Remove the rows whose shard keys `owns` denies."""
+
+    def filter_restored_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
+        """Let the next restore skip the rows whose shard keys `owns` denies."""
+
+    def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> "dict[str, MisplacedRows]":
+        """Return a watcher of each table's keys, which begins to watch at the first call."""
+        return {}
+
+    # -- releasing
+
+    def view_releaser(self, view: object) -> Callable[[], None] | None:
+        """Return the function to call if a captured view is not written to its end, unless dropping it is enough."""
+        return None
+
+    def release(self) -> None:
+        """Free the disk space of a replaced state now. A reference cycle could keep it on a full disk for ever.
+
+        Unlike `discard_machine`, this keeps the files that a class manages itself, which a successor may share.
+        """
+
+    @contextmanager
+    def releasing_on_error(self) -> Iterator[None]:
+        """Release a half-built state if the block raises."""
+        try:
+            yield
+        except BaseException:
+            self.release()
+            raise
+
+
+class MisplacedRows(Protocol):
+    """The first few keys of a table that belong to other shards. A scan must supply those from before the watcher."""
+
+    keys: dict[bytes, Any]
+    """The decoded keys, by their stored form."""
+    is_complete: bool
+    """Whether the table has no further misplaced keys."""
+    changes: int
+    """How often a misplaced key was added or removed, which outdates a running scan."""
+
+    def __call__(self, key: bytes, exists: bool) -> None:
+        """Record that a key was added or removed."""
+
+    def scan(self) -> Generator[list[bytes], None, None]:
+        """Return the misplaced keys in each batch of the present rows. Any thread may read them during later calls."""
+        ...
+
+
+def access_to(machine: StateMachine) -> StateAccess:
+    """Return the access to an instance's state."""
+    # The serializer names the implementation, so that other classes need not import SQLite.
+    access: type[StateAccess] = getattr(unwrapped_class(type(machine))._state, "access", StateAccess)
+    return access(machine)
+
+
+def for_other_threads(machine: T) -> T:
+    """Return an instance whose attributes may be read while a command runs.
+
+    Reading an atomic instance would join the running transaction, which could then store an outdated value.
+    """
+    detach = getattr(type(machine), "_detached_copy", None)
+    return machine if detach is None or not is_atomic(type(machine)) else detach(machine)
+
+
+def discard_machine(machine: StateMachine) -> None:
+    """Remove all files of an instance that will not be used."""
+    if isinstance(machine, KeepsFiles):
+        with suppress(*USER_ERRORS):  # the next start empties the folder
+            machine.remove_scratch_files()
+
+
+def unwrapped_class(machine: type[StateMachine]) -> type[StateMachine]:
+    """Return the class that has the shard keys and marks: the user's class, if a test has wrapped it to observe it."""
+    return getattr(machine, "_wrapped_class", machine)
+
+
+def unwrapped_machine(machine: StateMachine) -> StateMachine:
+    """Return the instance of `unwrapped_class` within a state machine."""
+    while unwrapped_class(type(machine)) is not type(machine):
+        machine = vars(machine)["inner"]
+    return machine
+
+
+# -- only for `raftlog.machine`
+
+
+def table_names(machine: type[StateMachine]) -> tuple[str, ...]:
+    """Return the attributes of a class that are tables."""
+    return () if (state := unwrapped_class(machine)._state) is None else state.table_names
+
+
+def is_atomic(machine: type) -> bool:
+    """Return whether a class keeps its attributes as bytes between calls."""
+    return bool(getattr(unwrapped_class(machine), "_raftlog_atomic", False))
