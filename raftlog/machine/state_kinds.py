@@ -196,7 +196,8 @@ class MisplacedRows(Protocol):
 def access_to(machine: StateMachine) -> StateAccess:
     """Return the access to an instance's state."""
     # The serializer names the implementation, so that other classes need not import SQLite.
-    access: type[StateAccess] = getattr(unwrapped_class(type(machine))._state, "access", StateAccess)
+    saving = getattr(unwrapped_class(type(machine)), "_state", None)
+    access: type[StateAccess] = getattr(saving, "access", StateAccess)
     return access(machine)
 
 
