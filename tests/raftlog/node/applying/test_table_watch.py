@@ -128,7 +128,10 @@ def test_idle_groups_rebuild_on_all_nodes_at_once():
             await asyncio.sleep(10)
             for replica in damaged:
                 damage(replica.applier.machine)
-                assert b"try again" in replica.context._node.query(0, 1, encode_call(Counts.total)).body
+                assert (
+                    b"try again"
+                    in replica.context._node.query(replica.group, 1, encode_call(Counts.total)).body
+                )
             await asyncio.sleep(10)
             assert [(each.serving, each.applier.machine.total()) for each in replicas] == [(True, 100)] * 3
 

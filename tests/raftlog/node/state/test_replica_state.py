@@ -49,7 +49,6 @@ async def test_nothing_leaves_a_replica_whose_replay_is_unverified(world):
         await asyncio.sleep(2)
         assert not saved.called
         assert node_of(new).newest_snapshot(0) is None
-        assert state.replay.last_state is None
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

@@ -12,7 +12,7 @@ from tests.support import ROOT
 FLAGS = re.compile(
     r"\.(fence|awaits_state|has_stopped_intact|is_between_entries|is_cleared|_restorer|_quarantine)\b"
     r"|queue\.(stopped|is_standby|refused|restore_error|unreadable_index|halt|resume|stand_by|await_state)\b"
-    r"|replay\.(mismatch|has_fault|accept)\b|marks\.is_verified|applier\.has_own_state"
+    r"|replay\.(mismatch|has_fault|accept)\b|marks\.is_verified|\.has_own_state"
 )
 CORE = re.compile(r"(.*\.)?_?(raft|state|core)\.")
 
