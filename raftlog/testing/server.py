@@ -34,6 +34,7 @@ from raftlog.server.services import EventService, Service
 from raftlog.storage import Disk
 from raftlog.testing.admin_port import Outcome, SimAdminPort, SimAdminServer
 from raftlog.testing.client_link import OnLink, SimDialer, SimLinkServer
+from raftlog.testing.codes import SimCodes
 from raftlog.testing.handler_loop import SimHandlerLoop
 from raftlog.testing.network import SimNetwork
 from raftlog.testing.offload import InlineOffload
@@ -81,8 +82,8 @@ class SimPorts(Ports):
         """A real, empty folder for state machines that keep their state in files."""
         self.access_list: Path | None = None
         self.builder: SnapshotBuilder | None = None
-        self.declared_codes: Codes | None = None
-        """The identities of the host's classes. Without them, the log names no code."""
+        self.declared_codes: Codes = SimCodes()
+        """The host's classes. A later process can run them in a helper if it gets the same object."""
         self.free_bytes: Callable[[], int | None] = lambda: None
 
     def open_disk(self) -> Disk:
@@ -97,7 +98,7 @@ class SimPorts(Ports):
     def scratch(self, folder: Path | None) -> Path | None:
         return self.scratch_folder
 
-    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
+    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes:
         return self.declared_codes
 
     def pinned_imports(self) -> AbstractContextManager[object]:

@@ -75,9 +75,7 @@ async def restart_with(world: SimulatedCluster, machine: type[StateMachine], hos
 @pytest.mark.slow
 async def test_a_class_is_changed_and_reverted_under_load(steps):
     first, second, third = steps
-    world = SimulatedCluster(
-        5, machine=first.Jobs, weather=NetworkConditions(), retention=OFTEN, names_code=True
-    )
+    world = SimulatedCluster(5, machine=first.Jobs, weather=NetworkConditions(), retention=OFTEN)
     await world.start()
     await wait_for_leader(world)
     taken = []

@@ -45,13 +45,13 @@ from raftlog.storage.snapshots import PART_SIZE
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.clock import SimClock
+from raftlog.testing.codes import SimCodes
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.loop import SimLoop, run
 from raftlog.testing.network import NetworkConditions, SimNetwork
 from raftlog.testing.server import SimOptions, SimPorts, SimServer
 from raftlog.transport.client.consistency import Level
 from raftlog.util.failpoints import INERT, FailpointCrash, Failpoints, OnHit
-from tests.support.codes import HostCodes
 from tests.support.polling import until
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
@@ -84,7 +84,6 @@ class SimulatedCluster:
         snapshot_builder: SnapshotBuilder | None = None,
         groups: tuple[GroupId, ...] = (META_GROUP,),
         level: int = LEVEL,
-        names_code: bool = False,
     ) -> None:
         """Create the hosts without starting their nodes.
 
@@ -92,7 +91,6 @@ class SimulatedCluster:
             weather: the latency and faults of the network.
             non_members: the number of extra hosts, which `start` leaves stopped.
             level: the feature level that nodes support from their next start on.
-            names_code: whether each class is a code of its own. Otherwise a changed class replays old commands.
         """
         loop = asyncio.get_running_loop()
         assert isinstance(loop, SimLoop), "a world needs virtual time"
@@ -108,7 +106,6 @@ class SimulatedCluster:
         self.groups = groups
         self.cluster = cluster
         self.level = level
-        self.names_code = names_code
         self.part_size = PART_SIZE
         """The size of snapshot parts, for nodes from their next start on."""
         self.log: list[str] = []
@@ -168,7 +165,7 @@ class Host:
         self.zone = ""
         self.skipped: Mapping[GroupId, Sequence[CommandId]] = {}
         self.free_bytes: int | None = None
-        self.codes = HostCodes()
+        self.codes = SimCodes()
         self.rules = ""
         """The failpoints of the next start, in the notation of `raftlog.util.failpoints`."""
         self.on_hit: OnHit | None = None
@@ -310,7 +307,7 @@ class _HostPorts(SimPorts):
         self.part_size = world.part_size
         self.builder = world.snapshot_builder
         self.free_bytes = lambda: host.free_bytes
-        self.declared_codes = host.codes if world.names_code else None
+        self.declared_codes = host.codes
 
     def create_node(self, *, machines: Mapping[GroupId, object], **arguments: Any) -> Node:
         """Create the node with the cluster's `machine`, which may be a factory instead of a class."""

@@ -1,6 +1,6 @@
 """The `Codes` port of a simulated host. Ids are declared, and a helper is a second applier in the node's process."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
@@ -13,35 +13,23 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.taking_over.old_state import OldCodeUnusable, Progress, Setup
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.offload import Offload
+from raftlog.testing.codes import SimCodes
 from raftlog.testing.offload import InlineOffload
 
 
-class DeclaredCodes:
+class DeclaredCodes(SimCodes):
     """The codes of a node of a restored or cloned cluster, which has had every class."""
 
-    hosts_differ = False
-
     def __init__(self, context: NodeTierContext) -> None:
+        super().__init__()
         self._context = context
 
     def code_of(self, make: Callable[[], StateMachine]) -> Code:
         machines = (group.machines for group in self._context.groups.values())
         return next(each.code_of(make) for each in machines if make in each.classes)
 
-    def is_accepted(self, code: Code) -> bool:
-        return False
-
-    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
-        return True
-
     async def open(self, setup: Setup) -> Helper:
         return LocalHelper(self._class_for(setup), setup, InlineOffload())
-
-    async def on_in_force(self, group: GroupId) -> None:
-        """Do nothing: no old sources need to be removed."""
-
-    def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
-        return "no file, since the host is simulated"
 
     def _class_for(self, setup: Setup) -> Callable[[], StateMachine]:
         assert setup.code is not None, "a node runs its own class without the port"

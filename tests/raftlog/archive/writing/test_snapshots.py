@@ -12,11 +12,11 @@ from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import SnapshotInfo
 from raftlog.core.deployment import Code
 from raftlog.core.ids import META_GROUP
-from raftlog.core.versions import LEVEL, Versions
+from raftlog.core.versions import LEVEL, LOGS_CODE, Versions
 from raftlog.machine.code.sources import sources_of
+from raftlog.testing.codes import SimCodes
 from tests.raftlog.archive.sim_archivers import SECOND, archiving, count, counted, damage_in
 from tests.support.cluster import SimulatedCluster, cluster_test
-from tests.support.codes import HostCodes
 from tests.support.tally import Tally
 
 
@@ -49,18 +49,18 @@ class NextTally(Tally):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("is_ready_made", [True, False])
+@pytest.mark.parametrize("level", [LEVEL, LOGS_CODE - 1])
 def test_the_first_moments_are_archived_after_an_upgrade_if_the_log_names_their_code(
-    is_ready_made, tmp_path, monkeypatch
+    level, tmp_path, monkeypatch
 ):
     ready_made = Code("statemachines.tally:Tally")
-    monkeypatch.setattr(HostCodes, "code_of", lambda self, make: ready_made)
+    monkeypatch.setattr(SimCodes, "code_of", lambda self, make: ready_made)
     monkeypatch.setattr(sources_of(Tally), "code", ready_made)
     moments, founding = [], SimulatedCluster.membership.fget
-    at_this_level = property(lambda world: replace(founding(world), versions=Versions(LEVEL, 1)))
+    at_this_level = property(lambda world: replace(founding(world), versions=Versions(level, 1)))
     monkeypatch.setattr(SimulatedCluster, "membership", at_this_level)
 
-    @cluster_test(names_code=is_ready_made)
+    @cluster_test(level=level)
     async def archive_after_an_upgrade(world):
         moments.extend(await count(world, 2))
         world.machine = NextTally
@@ -72,5 +72,5 @@ def test_the_first_moments_are_archived_after_an_upgrade_if_the_log_names_their_
             pass
 
     archive_after_an_upgrade()
-    with nullcontext() if is_ready_made else pytest.raises(NotArchived):
+    with nullcontext() if level >= LOGS_CODE else pytest.raises(NotArchived):
         assert [counted(Archive(tmp_path), moment) for moment, _ in moments] == [1, 2]

@@ -64,7 +64,7 @@ def _run_till(scenario, **options) -> None:
             await until(lambda: all(deployer_of(host).deployment for host in world.founders), 30)
         await scenario(world)
 
-    run_cluster(begin, machine=Till, names_code=True, **options)
+    run_cluster(begin, machine=Till, **options)
 
 
 till_test = simulated(_run_till, provided=1)

@@ -382,9 +382,7 @@ async def test_a_restored_cluster_keeps_the_settings_of_its_hosts_apart(old, tmp
     await wait_until_in_force(*old.hosts)
     await back_up_to(SimNodes(old), file := tmp_path / "backup")
     await old.stop()
-    new = SimulatedCluster(
-        2, machine=machine, weather=NetworkConditions(), cluster=old.cluster + 1, names_code=True
-    )
+    new = SimulatedCluster(2, machine=machine, weather=NetworkConditions(), cluster=old.cluster + 1)
     give_each_host_its_settings(new)
     await restore(file, check_backup(file), [host.disk for host in new.hosts], clock=new.clock)
     await new.start()

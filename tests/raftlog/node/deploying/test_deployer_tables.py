@@ -82,7 +82,7 @@ def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code():
             assert await add(world) == count
             await wait_for_equal_states(world)
 
-    run_cluster(scenario, machine=InDict, names_code=True)
+    run_cluster(scenario, machine=InDict)
 
 
 @pytest.mark.medium
@@ -102,7 +102,7 @@ def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts(tmp_path):
         kept = [msgspec.msgpack.decode(each) for host in world.hosts for each in host.codes.dropped]
         assert kept[:2] == [{"copies": {str(key): 1 for key in range(50)}}] * 2
 
-    run_cluster(scenario, machine=InTable, names_code=True)
+    run_cluster(scenario, machine=InTable)
     check_upgrade(InTable, Migrated, backup=tmp_path / "backup")
 
 
@@ -134,6 +134,4 @@ def test_a_slow_rehearsal_under_load_and_a_far_slower_crossing_both_end(monkeypa
         await until(lambda: len(set(crossings)) > 1, 60)
         await wait_until_in_force(first, second)
 
-    run_cluster(
-        scenario, machine=InDict, names_code=True, retention=msgspec.structs.replace(SMALL, entries=20)
-    )
+    run_cluster(scenario, machine=InDict, retention=msgspec.structs.replace(SMALL, entries=20))
