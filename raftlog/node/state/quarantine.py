@@ -57,6 +57,8 @@ class Quarantine:
         """The time since which the first unconfirmed entry has been the oldest."""
         self._rebuilt_for: Index = 0
         """The index of the newest unconfirmed entry that caused a rebuild."""
+        self.origin_changed_at: Micros = 0
+        """When the state got another origin. Its peers then seem to run other code, until they report the same."""
 
     def __bool__(self) -> bool:
         """Return whether results must be withheld."""
@@ -104,7 +106,8 @@ class Quarantine:
             self._drop()
             return
         state = self._raft.state
-        agreed = state.applied if state.fence.foreign else state.fence.agreed
+        is_foreign = state.fence.foreign and now >= self.origin_changed_at + self._timeout // 4
+        agreed = state.applied if is_foreign else state.fence.agreed
         while self._unconfirmed and self._unconfirmed[0] <= agreed:
             self._unconfirmed.popleft()
             self._since = now

@@ -310,7 +310,7 @@ class ReplicaState:
         if (
             origin := STANDBY_ORIGIN if self.apply_queue.is_standby else self.apply_queue.origin
         ) is not self._origin:
-            self._origin = origin
+            self._origin, self._quarantine.origin_changed_at = origin, now
             self.raft.state_origin(origin, now)
 
     def step_down_if_stopped(self, now: Micros) -> bool:

@@ -128,6 +128,9 @@ async def test_answers_in_doubt_are_withheld(world: SimulatedCluster) -> None:
     wrong = leader_of(world)
     node = wrong.node
     make_counters_fail(wrong)
+    # Right after the first switch, the followers still seem to run other code.
+    while node.replica(META_GROUP).deployer.deployment is None:
+        await wait_until_applied_beyond(node.applied(META_GROUP), node)
     before = node.applied(META_GROUP)
     commands = [submit(node, add()) for _ in range(3)]
     await wait_until_applied_beyond(before, node)
@@ -231,8 +234,9 @@ class DoubtsDependencies:
         ({}, 999, [], True, 0),
         ({}, 1_000, ["refused"], True, 0),
         ({"agreed": 11}, 1, ["given"], False, 0),
-        ({"foreign": True}, 1, [], True, 0),
-        ({"foreign": True, "applied": 11}, 1, ["given"], False, 0),
+        ({"foreign": True}, 250, [], True, 0),
+        ({"foreign": True, "applied": 11}, 249, [], True, 0),
+        ({"foreign": True, "applied": 11}, 250, ["given"], False, 0),
         ({"awaits_state": True}, 1, ["refused"], False, 0),
         ({"reason": "it differs"}, 1, ["refused"], False, 0),
         ({"sessions": "of another state"}, 1, ["refused"], False, 0),
