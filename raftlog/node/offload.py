@@ -3,8 +3,9 @@
 import asyncio
 import queue
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
 from raftlog.util.resource_errors import one_thread_executor
@@ -39,21 +40,40 @@ class Offload(Protocol):
         ...
 
 
+class Threads(Generic[T]):
+    """The threads of an `Offload`, real or simulated: a worker, and a second for the work that the first waits for."""
+
+    def __init__(self, make: Callable[[str], T]) -> None:
+        self.worker = make("raftlog offload")
+        self.producer = make("raftlog producer")
+
+    def choose(self) -> T:
+        """Return the thread for a job of the current task."""
+        return self.producer if _is_feeding.get() else self.worker
+
+    @contextmanager
+    def feeding(self) -> Iterator[None]:
+        """Mark the current task as a producer, for whose pieces the worker waits."""
+        _is_feeding.set(True)
+        try:
+            yield
+        finally:
+            _is_feeding.set(False)
+
+
 class ThreadOffload:
-    """The `Offload` of real nodes: one worker thread, and a second for the work that the first waits for."""
+    """The `Offload` of real nodes."""
 
     def __init__(self, runner: Callable[[], Runner] = ThreadRunner) -> None:
         """`runner` creates the `Runner` of each state machine."""
         self._runner = runner
-        self._pool = one_thread_executor("raftlog offload")
-        self._producers = one_thread_executor("raftlog producer")
+        self._threads = Threads(one_thread_executor)
 
     def runner(self) -> Runner:
         return self._runner()
 
     async def run(self, work: Callable[[], T]) -> T:
-        pool = self._producers if _is_feeding.get() else self._pool
-        return await asyncio.get_running_loop().run_in_executor(pool, work)
+        return await asyncio.get_running_loop().run_in_executor(self._threads.choose(), work)
 
     async def feed(self, pieces: AsyncIterator[Piece], consume: Callable[[Iterable[Piece]], T]) -> T:
         pending: queue.Queue[Piece | BaseException | None] = queue.Queue()
@@ -68,20 +88,19 @@ class ThreadOffload:
                 yield piece
                 loop.call_soon_threadsafe(free_slots.release)
 
-        consumer = loop.run_in_executor(self._pool, lambda: consume(arriving()))
+        consumer = loop.run_in_executor(self._threads.worker, lambda: consume(arriving()))
         failure: BaseException | None = None
-        _is_feeding.set(True)
         try:
-            async for piece in pieces:
-                await self._wait_for_consumer(free_slots, consumer)
-                if consumer.done():
-                    break
-                pending.put(piece)
+            with self._threads.feeding():
+                async for piece in pieces:
+                    await self._wait_for_consumer(free_slots, consumer)
+                    if consumer.done():
+                        break
+                    pending.put(piece)
         except BaseException as error:
             failure = error
             raise
         finally:
-            _is_feeding.set(False)
             pending.put(failure)
             if failure is not None:
                 await asyncio.wait([consumer])
@@ -98,5 +117,5 @@ class ThreadOffload:
             acquiring.cancel()
 
     def close(self) -> None:
-        for pool in (self._pool, self._producers):
+        for pool in (self._threads.worker, self._threads.producer):
             pool.shutdown(wait=False, cancel_futures=True)

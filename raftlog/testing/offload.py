@@ -1,23 +1,32 @@
 """The `Offload` port for simulations, which runs work directly in the event loop instead of on worker threads."""
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
 from raftlog.node.applying.machine_thread import Runner
+from raftlog.node.offload import Threads
 
 T = TypeVar("T")
 Piece = TypeVar("Piece")
 
 
 class InlineOffload:
-    """An `Offload` that runs work immediately, on the event loop's thread."""
+    """An `Offload` that runs work on the event loop's thread, as soon as a real node would have a thread for it."""
+
+    def __init__(self) -> None:
+        self._threads = Threads(lambda name: asyncio.Lock())
 
     async def run(self, work: Callable[[], T]) -> T:
-        return work()
+        async with self._threads.choose():
+            return work()
 
     async def feed(self, pieces: AsyncIterator[Piece], consume: Callable[[Iterable[Piece]], T]) -> T:
-        """Collect all pieces in memory, then pass them to `consume`."""
-        return consume([piece async for piece in pieces])
+        """Occupy the worker while all pieces arrive, then pass them to `consume`."""
+        async with self._threads.worker:
+            with self._threads.feeding():
+                arrived = [piece async for piece in pieces]
+            return consume(arrived)
 
     def runner(self) -> Runner:
         return InlineRunner()

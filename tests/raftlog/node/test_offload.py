@@ -24,3 +24,18 @@ async def test_the_producers_of_concurrent_streams_may_offload_their_work(adapte
             other = asyncio.create_task(offload.feed(pieces(), "".join))
             assert await offload.feed(pieces(), "".join) == await other == "01234"
         assert await offload.run(threading.get_ident) == worker
+
+
+@pytest.mark.parametrize("adapter", [ThreadOffload, InlineOffload])
+async def test_other_jobs_wait_for_a_stream(adapter):
+    done, may_end = [], asyncio.Event()
+
+    async def pieces():
+        await may_end.wait()
+        yield "stream"
+
+    with closing(adapter()) as offload:
+        jobs = asyncio.gather(offload.feed(pieces(), done.extend), offload.run(partial(done.append, "job")))
+        asyncio.get_running_loop().call_soon(may_end.set)
+        await jobs
+    assert done == ["stream", "job"]

@@ -112,6 +112,7 @@ class SlowOffload(InlineOffload):
 
     def __init__(self, random: Random, takes: Sequence[Micros], commands: CommandLatency) -> None:
         """Create the offload. Each job's duration is chosen randomly from `takes`."""
+        super().__init__()
         self._random = random
         self._durations = takes
         self._commands = commands
