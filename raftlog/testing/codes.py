@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from raftlog.core.deployment import Code
 from raftlog.core.ids import GroupId, Index
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.testing.offload import InlineOffload
 
@@ -39,7 +39,7 @@ class SimCodes:
         assert setup.code is not None, "a node runs its own class without the port"
         for code, make in self.stored.items():
             if code.spec == setup.code.spec and code.may_run(setup.code):
-                return LocalHelper(make, setup, InlineOffload())
+                return _SimHelper(make, setup, InlineOffload())
         raise OldCodeUnusable(f"this node has no sources of {setup.code}")
 
     async def on_in_force(self, group: GroupId) -> None:
@@ -48,3 +48,9 @@ class SimCodes:
     def keep_dropped(self, group: GroupId, index: Index, attributes: Iterable[bytes]) -> str:
         self.dropped.append(b"".join(attributes))
         return "no file, since the host is simulated"
+
+
+class _SimHelper(LocalHelper):
+    def close(self) -> None:
+        """Remove the state's files at once, as a helper process does."""
+        self._state.close()

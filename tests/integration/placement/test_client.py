@@ -269,6 +269,8 @@ async def test_a_subscriber_learns_that_no_replica_had_the_events_in_a_move(worl
         for _ in range(100):
             await client.call(Carts.add, IN_SHARD[0])
         source = group_leader(world, 1).node
+        while source.replica(1).raft.state.log.first == 1:
+            await client.call(Carts.add, IN_SHARD[0])
         await source.events(1).discard()
         source.events(1).reset_to(source.replica(1).applied)
         await change_placement(world, drain=(group_leader(world, 1).id,))

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from raftlog import command
 from raftlog.core.placement import PlacementChange
+from raftlog.machine.code.sources import code_of, sources_of
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
 from tests.integration.placement.test_moves import add_tallies, increment
@@ -154,7 +155,7 @@ async def test_an_idle_group_moves_although_the_last_write_of_its_new_replica_wa
 
 
 @cluster_test(nodes=2)
-async def test_the_only_replica_stays_until_the_new_replica_can_apply_the_log(world):
+async def test_the_only_replica_stays_until_the_new_replica_can_apply_the_log(world, monkeypatch):
     [group] = await add_placed(world, "t", Tally, replicas=1)
     await increment(world, group)
     [target] = set(world.hosts) - set(hosts_of(world, group))
@@ -166,6 +167,7 @@ async def test_the_only_replica_stays_until_the_new_replica_can_apply_the_log(wo
         def add(self, name: str, amount: int) -> int:
             raise MemoryError
 
+    monkeypatch.setattr(sources_of(OutOfMemory), "code", code_of(Tally))  # the same code, on a small host
     target.node.machines._load = lambda listed: OutOfMemory
     await start_move(world, group, target)
     await asyncio.sleep(3)
@@ -201,9 +203,9 @@ async def test_a_leader_waits_before_it_repeats_a_rejected_confirmation(world):
         done(refusal(Kind.FAILED, "the state machine is blocked"))
         replica.context.schedule_full_run()  # as on a node with a full disk
         if len(times) == 2:
-            del replica.read
+            del replica.reads.read
 
-    replica.read = reject
+    replica.reads.read = reject
     await until(lambda: hosts_of(world, group) == [target], interval=0.1)
     assert times[1] - times[0] >= world.settings.heartbeat
 

@@ -82,6 +82,7 @@ async def test_a_copy_keeps_its_contents_while_cut_off_and_loads_again_after_a_g
 async def test_a_load_of_several_pages_is_of_one_instant(world: SimulatedCluster) -> None:
     async with client_of(world, "user") as user:
         await user.call(KeyValue.put_many, [Put(f"{n:04}", b"0") for n in range(3000)])
+        await asyncio.sleep(1)  # so that no slow sync holds back the writes below
         loading, count = asyncio.create_task(load_prefix(user, "")), 0
         while not loading.done():
             count += 1

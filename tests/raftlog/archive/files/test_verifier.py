@@ -43,7 +43,7 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def place(original: Path, tmp_path: Path) -> Path:
-    """An encrypted archive with three snapshots."""
+    """An encrypted archive with the initial state and three later snapshots."""
     return shutil.copytree(original, tmp_path / "archive")
 
 
@@ -77,7 +77,7 @@ def test_damage_in_any_file_is_found_without_the_key(place: Path) -> None:
         file.write_bytes(content)
 
 
-@pytest.mark.parametrize("condition, left", [("intact", 1), ("damaged", 2), ("unverifiable", 3)])
+@pytest.mark.parametrize("condition, left", [("intact", 1), ("damaged", 2), ("unverifiable", 4)])
 def test_only_a_verified_snapshot_displaces_older_ones(
     place: Path, key: Path, condition: str, left: int
 ) -> None:

@@ -89,7 +89,10 @@ async def test_new_code_runs_once_a_majority_has_it_and_going_back_keeps_its_wri
     paid = await pay(world, 2)
     await restart(world, Dearer, first)
     paid += await pay(world)
-    assert "1 more of h2, h3 to start with app:Dearer" in deployer_of(leader_of(world)).status.waits_for
+    assert (
+        f"1 more of h2, h3 to start with {Dearer.__module__}:Dearer"
+        in deployer_of(leader_of(world)).status.waits_for
+    )
     await restart(world, Dearer, second)
     await wait_until_in_force(first, second)
     paid += await pay(world)

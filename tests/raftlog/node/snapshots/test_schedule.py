@@ -278,7 +278,8 @@ async def test_idle_log_is_compacted_by_age(world: SimulatedCluster, host: Host)
     await asyncio.sleep(22)
     assert [each.index for each in snapshot_ids(host)] == [last]
     assert first_log_index(host) == 1, "with one snapshot the log is kept: it may be damaged"
-    await asyncio.sleep(44)
+    await asyncio.sleep(110)
+    last += 2  # a mark and its record
     assert [each.index for each in snapshot_ids(host)] == [last, last]
     assert first_log_index(host) == last + 1
     before = snapshot_ids(host)

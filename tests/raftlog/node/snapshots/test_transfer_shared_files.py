@@ -130,14 +130,14 @@ async def test_files_are_shared_from_the_feature_level_on(world: SimulatedCluste
     assert {len(notes(host)) for host in world.hosts} == {320 * 8}
 
 
-@journal_test(seed=5, nodes=1, retention=Retention(entries=10_000, bytes=1000))
+@journal_test(seed=5, nodes=1, retention=Retention(entries=10_000, bytes=10_000))
 async def test_dropped_files_make_a_snapshot_due(world: SimulatedCluster, monkeypatch):
     (host,) = world.hosts
     snapshots = host.node.wal.snapshots
     await add(world, 5)
-    await asyncio.sleep(60)
+    await asyncio.sleep(70)
     assert snapshots.all(META_GROUP) == ()
-    monkeypatch.setattr(Journal, "dropped_bytes", 1000)
+    monkeypatch.setattr(Journal, "dropped_bytes", 10_000)
     await asyncio.sleep(60)
     assert len(snapshots.all(META_GROUP)) == 2
     before = snapshots.all(META_GROUP)

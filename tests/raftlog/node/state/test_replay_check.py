@@ -10,7 +10,7 @@ from raftlog.admin.backup.online import BackupOptions, back_up
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.versions import LEVEL, RECORDS_RESULTS
+from raftlog.core.versions import LEVEL, LOGS_CODE, RECORDS_RESULTS
 from raftlog.machine.result import Kind
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage.snapshots.store import HOLD_TIME
@@ -110,8 +110,10 @@ async def test_an_accepted_difference_is_served_and_stays_accepted(world):
     assert await totals_served(world) == {30}
     assert all_serve(world)
     assert accept(world) == []
+    logged = len(world.log)
     await restart(world, rate=2)
-    assert await totals_served(world) == set(), "the accepted outcome is now the one to reproduce"
+    assert await totals_served(world) == {30}, "the leader has a snapshot of the accepted outcome"
+    assert any("replay differs" in line for line in world.log[logged:]), "the others must reproduce it"
 
 
 @cluster_test(machine=Till, groups=(META_GROUP, GroupId(1)), retention=Retention(age=1_000_000))
@@ -255,7 +257,7 @@ async def test_an_accepted_fault_releases_the_log_and_the_level(world):
     assert all(node_of(host).newest_snapshot(META_GROUP) for host in world.hosts)
 
 
-@cluster_test(machine=Till)
+@cluster_test(machine=Till, level=LOGS_CODE - 1)
 async def test_a_changed_class_may_change_results(world):
     await run(world, (Till.sell, 10))
     await asyncio.sleep(1)
