@@ -9,14 +9,15 @@ from jepsen_like.sim.machines.shelf_model import ShelfModel, outcome_of
 from jepsen_like.sim.machines.shelves import Shelves, Step
 from jepsen_like.sim.node.disks.table_files import damage_records, small_buffers
 from raftlog import Context, LocalFailure, MachineError
+from raftlog.core.versions import LEVEL, STORES_WHOLE_ROWS
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import decode_result, encode_call
 
 
-def checked_machine(commands: int) -> Shelves:
+def checked_machine(commands: int, level: int = LEVEL) -> Shelves:
     machine, random, models = Shelves(), Random(1), {key: ShelfModel(key) for key in "ab"}
     for key in random.choices("ab", k=commands):
-        program, context = models[key].generate(random, 12), Context()
+        program, context = models[key].generate(random, 12), Context(level=level)
         models[key], expected = models[key].after(program)
         try:
             result = machine.apply(encode_call(Shelves.run, *program), context)
@@ -33,6 +34,7 @@ def checked_machine(commands: int) -> Shelves:
 
 def test_programs_and_a_snapshot_match_the_model() -> None:
     with small_buffers(Counter()):
+        checked_machine(150, STORES_WHOLE_ROWS - 1)
         machine, restored = checked_machine(150), Shelves()
         restored.restore(machine.write(machine.capture()), machine.version)
         assert [restored.read_shelf(key) for key in "ab"] == [machine.read_shelf(key) for key in "ab"]
