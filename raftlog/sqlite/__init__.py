@@ -13,7 +13,7 @@
 - `disk_space`: decides whether the changes of a dry run would fit on the disk.
 - `recent_commits`: the transactions that were applied last.
 - `replacements`: finds the tables that a drop and a rename replace. `table_drops` keeps the rows that refer to them,
-  and `broken_references` checks those rows.
+  by means of `hidden_keys`, and `broken_references` checks those rows.
 - `table_copies`: recognizes the copy that a migration tool has filled, if the drop arrives without its rename.
   `legacy_table_copies` replays feature level 9, and `drop_losses` counts the rows that a drop has removed.
 - `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.

@@ -7,7 +7,6 @@ results, which replicas compare, so their wording must not change.
 
 import sqlite3
 import time
-from collections.abc import Collection
 
 from raftlog.core.versions import RELOADS_VIEWS, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TRANSACTIONS
 from raftlog.machine.state_machine import Context
@@ -119,8 +118,6 @@ class StatementRules:
         """The lower-case names of all objects that the command's statements may change."""
         self.shadow_tables = set[str]()
         """Tables in which virtual tables keep their content."""
-        self.null_columns: Collection[tuple[str, str]] = ()
-        """Each table and column that the current statement reads as null."""
         self.steps = 0
         """VM steps used by the command or query so far, accurate to `STEPS_PER_CHECK`."""
         self.max_steps = 0
@@ -200,8 +197,6 @@ class StatementRules:
         if self.privileged:
             return sqlite3.SQLITE_OK
         self.was_authorized = True
-        if action == sqlite3.SQLITE_READ and (first, second) in self.null_columns:
-            return sqlite3.SQLITE_IGNORE
         if (
             action == sqlite3.SQLITE_READ
             and first in _TEMPORARY_SCHEMA

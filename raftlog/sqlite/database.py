@@ -326,12 +326,12 @@ class Database:
         """
         return [] if self._rules.is_query else self._foreign_keys.pop_warnings(after_rollback=after_rollback)
 
-    def watch_drops(self, trial: Trial, replaced: set[tuple[str, int]]) -> None:
+    def watch_drops(self, trial: Trial, replaced: set[tuple[str, int]], key_mode: str) -> None:
         """Make a new dry run keep the rows that refer to replaced tables, as commands do from feature level 11 on.
 
         `replaced` is empty at first. Whenever a statement adds to the set, repeat the dry run with the same set.
         """
-        self._foreign_keys.watch_drops(trial, replaced)
+        self._foreign_keys.watch_drops(trial, replaced, key_mode)
 
     def follow_foreign_key_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
         """Suspend or defer foreign keys for this command if the statements that it is about to run require that.

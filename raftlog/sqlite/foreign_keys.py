@@ -14,9 +14,9 @@ From level 11 on, no mode lets the drop of a replaced table run actions, and all
 
 import logging
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from raftlog.core.versions import FINDS_TABLE_COPIES, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
@@ -32,6 +32,8 @@ from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas, key_mode, key_modes
 from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
 from raftlog.sqlite.table_drops import DropId, TableDrops
+
+T = TypeVar("T")
 
 _log = logging.getLogger(__name__)
 
@@ -76,8 +78,10 @@ class ForeignKeys:
         """The drops of the current run; None until the run changes the schema."""
         self._trial_drops: Final = WeakKeyDictionary[Trial, TableDrops]()
 
-    def watch_drops(self, trial: Trial, replaced: set[DropId]) -> None:
-        self._trial_drops[trial] = TableDrops(self._connection, self._schema, replaced)
+    def watch_drops(self, trial: Trial, replaced: set[DropId], mode: str) -> None:
+        self._trial_drops[trial] = TableDrops(
+            self._connection, self._schema, replaced, keeps_keys_on=mode == "on"
+        )
 
     def begin_command(self) -> None:
         self.are_suspended = self._may_cascade = False
@@ -165,6 +169,14 @@ class ForeignKeys:
                 yield
         except sqlite3.Error as error:
             raise self._connection.explained(error) from error
+
+    def retry(self, sql: str, error: sqlite3.Error, run: Callable[[], T]) -> T:
+        """Repeat a statement that has failed only because a rebuild is under way, or raise `error`."""
+        trial = self._activity.trial
+        drops = self._drops if trial is None else self._trial_drops.get(trial)
+        if drops is None or self._rules.is_query or not self._activity.in_command:
+            raise error
+        return drops.retry(SqlStatement.of(sql), error, run)
 
     def pop_warnings(self, *, after_rollback: bool = False) -> list[str]:
         """Return the warnings about this command's drops that no caller has received yet."""
@@ -338,7 +350,10 @@ class ForeignKeys:
         if (trial := self._activity.trial) is not None:
             return self._trial_drops.get(trial)
         if self._drops is None and self._connection.agreed_level >= KEEPS_REBUILT_TABLES:
-            self._drops = TableDrops(self._connection, self._schema, self.replaced_drops)
+            keeps_keys_on = self.mode == "on" or not self._is_declared
+            self._drops = TableDrops(
+                self._connection, self._schema, self.replaced_drops, keeps_keys_on=keeps_keys_on
+            )
         return self._drops
 
     def _set_mode(self, mode: str) -> None:

@@ -9,6 +9,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from raftlog.core.ids import Micros
@@ -180,13 +181,22 @@ class Statements:
     def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
         losses = self._foreign_keys.before_statement(sql)
         if self._rules.is_query or not _may_change_schema(sql):
-            return self._execute(sql, parameters, losses)
+            try:
+                return self._execute(sql, parameters, losses)
+            except sqlite3.OperationalError as error:
+                return self._foreign_keys.retry(sql, error, partial(self._execute, sql, parameters, losses))
         with self._foreign_keys.changing_schema(sql):
-            return self._execute(sql, parameters, losses)
+            try:
+                return self._execute(sql, parameters, losses)
+            except sqlite3.OperationalError as error:
+                return self._foreign_keys.retry(sql, error, partial(self._execute, sql, parameters, losses))
 
     def execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
         if self._rules.is_query or not _may_change_schema(sql):
-            return self._execute_many(sql, parameters)
+            try:
+                return self._execute_many(sql, parameters)
+            except sqlite3.OperationalError as error:
+                return self._foreign_keys.retry(sql, error, partial(self._execute_many, sql, parameters))
         with self._foreign_keys.changing_schema(sql):
             return self._execute_many(sql, parameters)
 

@@ -1,29 +1,34 @@
 """`TableDrops`: keeps the rows that refer to a replaced table, and warns of the rows that other drops remove.
 
-SQLite cannot turn foreign keys off within a transaction. So for the one `drop table`, the authorizer makes the
-referring columns read as null, and the actions find no rows. All other statements keep their actions and checks.
+The keys to a replaced table are hidden from its drop, and from the writes and drops while the table is missing.
+The commit checks those keys. All other keys keep their actions and checks.
 
 A script announces its replacements. Otherwise only the rename reveals one, and the transaction runs again.
 """
 
+import sqlite3
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from raftlog.sqlite.broken_references import broken_references, newly_broken
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.drop_losses import DropLosses
+from raftlog.sqlite.hidden_keys import hidden_keys
 from raftlog.sqlite.replacements import REPLACED_LATER, mark_of, replacements
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.sql_text import quoted
 from raftlog.sqlite.tokenizer import folded
 
+T = TypeVar("T")
+
 DropId = tuple[str, int]
 """A table's name, and how many statements of the transaction have tried to drop a table of that name before."""
 
+_REMEDY = "; to rebuild {}, send `pragma foreign_keys = off` before the transaction"
 _REFERRING_COLUMNS = """
     select t.name, k."from" from sqlite_schema t, pragma_foreign_key_list(t.name) k
     where t.type = 'table' and k."table" = {} collate nocase order by 1, 2
@@ -39,6 +44,7 @@ class _Change:
     """SQLite's counter of schema changes before the statement. A rollback takes the counter back."""
     drop: DropId | None = None
     """Set for the drop of a table to which rows of other tables referred."""
+    is_replaced: bool = False
     keeps_rows: bool = False
     warning: str = ""
 
@@ -46,8 +52,14 @@ class _Change:
 class TableDrops:
     """The drops in one run of a command, or in one dry run, from feature level 11 on."""
 
-    def __init__(self, connection: RuledConnection, schema: Schema, replaced: set[DropId]) -> None:
-        """`replaced` outlives this run. If this run adds a drop to that set, the caller must repeat the run."""
+    def __init__(
+        self, connection: RuledConnection, schema: Schema, replaced: set[DropId], *, keeps_keys_on: bool
+    ) -> None:
+        """`replaced` outlives this run. If this run adds a drop to that set, the caller must repeat the run.
+
+        Without `keeps_keys_on`, the caller may answer a failed drop by turning foreign keys off.
+        """
+        self._keeps_keys_on: Final = keeps_keys_on
         self._connection: Final = connection
         self._schema: Final = schema
         self._replaced: Final = replaced
@@ -87,6 +99,31 @@ class TableDrops:
         if change.drop or statement.new_table_name:
             self._find_replacements()
 
+    def retry(self, statement: SqlStatement, error: sqlite3.Error, run: Callable[[], T]) -> T:
+        """Repeat a write or a drop that SQLite could not prepare because a parent is missing, or raise `error`."""
+        table = folded(str(error)).removeprefix("no such table: main.")
+        is_changed = any(change.statement.table == table for change in self._changes)
+        if not is_changed or table not in (missing := self._missing_tables()):
+            raise error
+        if statement.verb == "drop" and self._keeps_keys_on:
+            parents = set(missing)  # their renames may yet follow
+        elif not statement.changes_rows:
+            raise error
+        elif (
+            missing[table].is_replaced and not statement.has_returning
+        ):  # a cursor would outlast the hidden keys
+            parents = {name for name, drop in missing.items() if drop.is_replaced}
+            for name in parents:
+                missing[name].keeps_rows = True
+        else:
+            error.args = (f"{error}{_REMEDY.format(table)}",)
+            raise error
+        try:
+            with hidden_keys(self._connection, parents):
+                return run()
+        except sqlite3.Error as failure:
+            raise self._connection.explained(failure) from failure
+
     def kept_tables(self) -> list[str]:
         """Return the dropped tables whose referring rows were kept. SQLite does not check those references."""
         self._forget_undone()
@@ -115,21 +152,34 @@ class TableDrops:
         connection, table = self._connection, change.statement.table
         id, is_replaced = (table, self._counts[table]), self.is_replaced(change.statement)
         self._counts[table] += 1
-        columns = self._referring_columns(table) if has_keys or is_replaced else []
-        if not columns or table.lower() not in self._schema.table_names():
+        change.is_replaced, losses = is_replaced, None
+        if not (has_keys or is_replaced) or table.lower() not in self._schema.table_names():
             yield
             return
-        connection.activity.require_own_transaction()  # where no prepared statement skips the authorizer
-        connection.raise_limits(migration=True)
-        change.drop, change.keeps_rows = id, is_replaced
-        losses = None if is_replaced else DropLosses(connection, table.lower(), counts_defaults=True)
+        if self._has_referring_rows(table):
+            connection.activity.require_own_transaction()
+            connection.raise_limits(migration=True)
+            change.drop, change.keeps_rows = id, is_replaced
+            losses = None if is_replaced else DropLosses(connection, table.lower(), counts_defaults=True)
+        drops = {**self._missing_tables(), table: change} if has_keys else {}
         try:
-            connection.rules.null_columns = columns if is_replaced else ()
-            yield
-        finally:
-            connection.rules.null_columns = ()
+            with hidden_keys(connection, {name for name, drop in drops.items() if drop.is_replaced}):
+                yield
+        except sqlite3.IntegrityError as error:
+            error.args = (f"{error}{_REMEDY.format(table)}",)
+            raise
         if losses is not None:
             change.warning = losses.warning("or delete the table's rows first to avoid this warning")
+
+    def _missing_tables(self) -> dict[str, _Change]:
+        """Return the last drop of each name that no table has now."""
+        self._forget_undone()
+        names = self._schema.table_names()
+        return {
+            change.statement.table: change
+            for change in self._changes
+            if change.statement.verb == "drop" and change.statement.table.lower() not in names
+        }
 
     def _find_replacements(self) -> None:
         for replacement in replacements(enumerate(change.statement for change in self._changes)):
@@ -141,27 +191,31 @@ class TableDrops:
     def _renaming(self, change: _Change) -> Iterator[None]:
         """Warn if a rename fails to repair the references that the drop of an earlier command has left."""
         table = change.statement.new_table_name
-        is_own = any(earlier.drop and earlier.drop[0] == table for earlier in self._changes)
-        is_awaited = not is_own and self._referring_columns(table)
+        is_own = any(
+            (earlier.drop or earlier.keeps_rows) and earlier.statement.table == table
+            for earlier in self._changes
+        )
+        is_awaited = not is_own and self._has_referring_rows(table)
         if is_awaited:
             self._connection.activity.require_own_transaction()
         yield
         if is_awaited:
             others = self._schema.table_names() - {table.lower()}
-            if reason := newly_broken({}, broken_references(self._connection.execute_anew, others)):
+            broken = broken_references(self._connection.execute_anew, others)
+            own = {key: rows for key, rows in broken.items() if key.error or folded(key.parent) == table}
+            if reason := newly_broken({}, own):
                 change.warning = (
                     f"after the rename to {table}, {reason}. `pragma foreign_key_check` lists such rows"
                 )
 
-    def _referring_columns(self, table: str) -> list[tuple[str, str]]:
-        """Return each table and column that refers to `table`, or nothing if no other table has a value in one."""
+    def _has_referring_rows(self, table: str) -> bool:
+        """Return whether another table has a value in a column that refers to `table`."""
         columns = self._select(_REFERRING_COLUMNS.format(quoted(table, "'")))
-        has_values = any(
+        return any(
             self._select(f"select 1 from {quoted(child)} where {quoted(column)} is not null limit 1")
             for child, column in columns
             if folded(child) != table
         )
-        return columns if has_values else []
 
     def _forget_undone(self) -> int:
         """Forget the statements that were rolled back or had no effect, and return the schema's version."""

@@ -465,7 +465,7 @@ class OpenTransactions:
         else:
             txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
         if self._level >= _REPLACEMENTS_LEVEL:
-            db.watch_drops(txn.dry_run, txn.replaced_drops)
+            db.watch_drops(txn.dry_run, txn.replaced_drops, txn.transaction.key_mode_in(db))
         txn.runner = self._new_runner(db, txn, reads=False)
         if not txn.steps:
             return

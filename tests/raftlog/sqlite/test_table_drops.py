@@ -131,6 +131,39 @@ def generate(random):
     return schema, [*statements, "select * from reply"]
 
 
+def generate_interleaved(random, *, is_script):
+    """Like `generate`, for several tables that refer to each other. Only a script may copy while a table is missing."""
+    tables = "abcde"[: random.randint(3, 5)]
+    actions = ["cascade", "cascade", "set null", *["restrict", "no action"] * is_script]
+
+    def key():
+        deferral = random.choice(["", "deferrable initially deferred"])
+        return f"references {random.choice(tables)} on delete {random.choice(actions)} {deferral}"
+
+    columns = {table: f"(id integer primary key, p {key()}, q, foreign key (q) {key()})" for table in tables}
+    schema = [f"create table {t} {columns[t]}" for t in tables]
+    schema += [f"insert into {t} (id) values (1), (2)" for t in tables]
+    schema += [f"update {t} set p = id, q = 1" for t in tables if random.random() < 0.8]
+    schema += [
+        "create table poll (id integer primary key); create table vote (poll references poll on delete cascade)",
+        "insert into poll values (1), (2); insert into vote values (1), (2)",
+    ]
+    statements, queues = [], [["delete from poll where id = 1"]]
+    for t in random.sample(tables, random.randint(2, len(tables))):
+        steps = [
+            f"create table new_{t} {columns[t]}",
+            f"insert into new_{t} select * from {t}",
+            f"DROP table {t}",
+            f"alter table new_{t} rename to {t}",
+        ]
+        ahead = 0 if is_script else 2
+        statements += steps[:ahead]
+        queues.append(steps[ahead:])
+    while queues := [queue for queue in queues if queue]:
+        statements.append(random.choice(queues).pop(0))
+    return ";".join(schema), statements
+
+
 def model(schema, statements):
     """Return what `sqlite3` leaves if foreign keys are off for the rebuilds' drops, or None if references break."""
     with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
@@ -176,6 +209,75 @@ def test_a_rebuild_matches_sqlite3_without_the_actions_of_its_drop(entrance):
             run()
             assert content(db) == expected, seed
     assert outcomes == {False, True}
+
+
+@pytest.mark.parametrize("entrance", [*ENTRANCES, "command", "migration"])
+def test_interleaved_rebuilds_match_sqlite3_without_their_keys(entrance):
+    definitions = "select sql from sqlite_schema where length(name) = 1 order by name"
+    for seed in range(8):
+        is_script = entrance in (*SCRIPTS, *BATCHES, "migration")
+        schema, statements = generate_interleaved(Random(f"{entrance} {seed}"), is_script=is_script)
+        db, run = prepare(entrance, schema, statements)
+        run()
+        with closing(sqlite3.connect(":memory:")) as original:
+            original.executescript(schema)
+            for sql in statements:
+                original.executescript(f"pragma foreign_keys = {'poll' in sql}; {sql}")
+            assert content(db) == content(original), seed
+            assert db.execute(definitions).fetchall() == original.execute(definitions).fetchall(), seed
+
+
+@pytest.mark.parametrize("entrance", [*SCRIPTS, *BATCHES])
+def test_the_commit_checks_a_write_between_the_drop_and_the_rename(entrance):
+    client = loaded(f"{SCHEMA}; delete from post")
+    with pytest.raises(REJECTIONS, match=r"refers to \(3\) of person"):
+        ENTRANCES[entrance](client, [DROP, "insert into post values (3)", RENAME])
+    assert posts(client) == 0
+
+
+def test_writes_between_the_drop_and_the_rename_keep_counters_indexes_and_keys():
+    client = loaded(f"""{SCHEMA}; create virtual table words using fts5(word);
+        create trigger indexing after insert on post begin insert into words values ('a'); end""")
+    word, counters = (
+        "insert into words values ('a')",
+        "create table n as select changes(), last_insert_rowid()",
+    )
+    writes = ["insert into post values (1), (2), (2)", counters, word, "insert into post (rowid) values (1)"]
+    BATCHES["each"](client, [word, DROP, *writes, RENAME, "delete from person where id = 2"])
+    run = connect(client).execute
+    assert run("select *, (select count(*) from words('a')) from n").fetchall() == [(3, 5, 5)]
+    assert posts(client) == 2
+    run("insert into words (words) values ('integrity-check')")
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+def test_a_child_may_be_dropped_for_good_while_its_parent_is_missing(entrance):
+    client = loaded(
+        f"{SCHEMA}; create unique index i on post (author); create table t (a references post (author))"
+    )
+    ENTRANCES[entrance](client, [DROP, "drop table post", RENAME])
+    assert content(client.machine.db) == {"person": [(1,), (2,)], "t": []}
+
+
+@pytest.mark.parametrize("action", ["no action", "restrict", "cascade"])
+def test_a_statement_that_cannot_foresee_the_rename_names_a_remedy_that_works(action):
+    connection = connect(client := loaded(SCHEMA.replace("cascade", action)))
+    statements = [DROP, "insert into post values (1)", RENAME]
+    with pytest.raises(sqlite3.DatabaseError, match="to rebuild person, send `pragma foreign_keys = off`"):
+        in_transaction(client, statements)
+    for sql in (ON, "pragma foreign_keys = off", "begin", *statements, "commit"):
+        connection.execute(sql)
+    assert posts(client) == 3
+
+
+def test_a_transaction_may_commit_after_a_failed_drop():
+    connection = connect(client := loaded(SCHEMA.replace("cascade", "no action")))
+    connection.execute(ON)
+    connection.execute("insert into post values (1)")
+    with pytest.raises(sqlite3.IntegrityError, match=r"^FOREIGN KEY constraint failed"):
+        connection.execute(DROP)
+    connection.commit()
+    assert posts(client) == 3
 
 
 @pytest.mark.parametrize("entrance", ["transaction", *SCRIPTS])
