@@ -63,7 +63,8 @@ class TableDrops:
         self._connection: Final = connection
         self._schema: Final = schema
         self._replaced: Final = replaced
-        self._announced: Final = set[DropId]()
+        self._announced: Final = dict[DropId, bool]()
+        """Each drop of a script, and whether the script replaces the table."""
         self._counts: Final = Counter[str]()
         self._changes: Final = list[_Change]()
 
@@ -73,14 +74,13 @@ class TableDrops:
         counts = self._counts.copy()
         for at, statement in enumerate(statements):
             if statement.verb == "drop":
-                if at in positions:
-                    self._announced.add((statement.table, counts[statement.table]))
+                self._announced[statement.table, counts[statement.table]] = at in positions
                 counts[statement.table] += 1
 
     def is_replaced(self, drop: SqlStatement) -> bool:
         """Return whether the table that the next statement drops is known to be replaced."""
         id = drop.table, self._counts[drop.table]
-        return id in self._replaced or id in self._announced or bool(mark_of(drop))
+        return id in self._replaced or self._announced.get(id) or bool(mark_of(drop))
 
     @contextmanager
     def watch(self, statement: SqlStatement, *, has_keys: bool) -> Iterator[None]:
@@ -166,7 +166,8 @@ class TableDrops:
             with hidden_keys(connection, {name for name, drop in drops.items() if drop.is_replaced}):
                 yield
         except sqlite3.IntegrityError as error:
-            error.args = (f"{error}{_REMEDY.format(table)}",)
+            if id not in self._announced:
+                error.args = (f"{error}{_REMEDY.format(table)}",)
             raise
         if losses is not None:
             change.warning = losses.warning("or delete the table's rows first to avoid this warning")
