@@ -8,10 +8,14 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import date, time, timedelta
+from decimal import Decimal
+from enum import Enum
 from functools import cache, cached_property
 from inspect import getattr_static, isdatadescriptor, isfunction, ismemberdescriptor, unwrap
 from itertools import chain, islice
 from typing import Any, Final, Protocol
+from uuid import UUID
 
 from msgspec import inspect as shapes
 
@@ -24,6 +28,7 @@ logger = logging.getLogger(__name__)
 MISSING: Final[Any] = object()
 _STRINGS: Final = (str, bytes, bytearray)
 _COLLECTIONS: Final = (list, tuple, dict, set, frozenset, deque)
+_SCALARS: Final = (int, float, type(None), *_STRINGS, Enum, Decimal, UUID, date, time, timedelta)
 _ITEM_BYTES: Final = 16
 _LARGE_BYTES: Final = 256
 
@@ -96,7 +101,49 @@ def check_unstored(objects: Sequence[Any], restore: Callable[[], Sequence[Any]])
                 f"{cls.__name__}.{name} is no field, so its value would be lost: annotate it as a field, or set it "
                 "in __post_init__ if it should last only for the call"
             )
-        _warn_of_private(cls, name)
+        _warn_of_loss(cls, name)
+
+
+def warn_of_changes(objects: Sequence[Any], restored: Iterable[Sequence[Any]]) -> None:
+    """Warn of each attribute of a value's objects that differs from what decoding sets.
+
+    `restored` yields the objects of decoded copies: of the value, and then of the value before the call. An attribute
+    that equals the earlier copy's is only out of date, because a field has changed.
+    """
+    changed = [
+        (position, cls, name, item)
+        for position, (cls, each) in enumerate(zip(map(type, objects), objects, strict=True))
+        for name, item in unstored_attributes(each).items()
+        if not is_cache(cls, name)
+    ]
+    for copies in restored if changed else ():
+        changed = [
+            (position, cls, name, item)
+            for position, cls, name, item in changed
+            if position >= len(copies) or _differs(item, _decoded_attribute(copies[position], name))
+        ]
+        if not changed:
+            return
+    for _, cls, name, _ in changed:
+        _warn_of_loss(cls, name)
+
+
+def _decoded_attribute(copy: object, name: str) -> object:
+    """Return an attribute that decoding has set, or `MISSING`."""
+    cls: type = type(copy)
+    slot = slots_of(cls).get(name)
+    return getattr(copy, "__dict__", {}).get(name, MISSING) if slot is None else read_slot(copy, slot)
+
+
+def _differs(item: Any, decoded: Any) -> bool:
+    """Return whether two values certainly differ, by their scalar value, class or length."""
+    if item is decoded or decoded is MISSING:
+        return False
+    if isinstance(item, _SCALARS) and isinstance(decoded, _SCALARS):
+        return item != decoded and item == item
+    if isinstance(item, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
+        return len(item) != len(decoded)
+    return type(item) is not type(decoded)
 
 
 def large_attributes(objects: Iterable[Any]) -> dict[int, int]:
@@ -204,7 +251,7 @@ def _assigned_by_hooks(cls: type) -> frozenset[str]:
 
 
 @cache
-def _warn_of_private(cls: type, name: str) -> None:
+def _warn_of_loss(cls: type, name: str) -> None:
     logger.warning(
         "%s.%s is no field, so its value lasts only until the call ends: annotate it as a field to store it, or use "
         "functools.cached_property if it is a cache",

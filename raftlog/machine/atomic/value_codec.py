@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.unstored import check_unstored, unstored_finder
+from raftlog.machine.atomic.unstored import check_unstored, unstored_finder, warn_of_changes
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
@@ -75,6 +75,8 @@ class ValueCodec:
             data = self.encode(value)
             if objects := () if self.find_unstored is None else self.find_unstored(value):
                 self._check_unstored(objects, data, is_strict)
+                if self.runs_user_code:
+                    self._warn_of_changes(value, data, stored)
             if stored is not None and data == stored:
                 return stored
             if (again := self.encode(restored := self.decode(data))) == data:
@@ -97,6 +99,13 @@ class ValueCodec:
         raise TypeError(
             f"{self.place} cannot hold {value!r:.200}, which would come back as {restored!r:.200}: {remedy}"
         )
+
+    def _warn_of_changes(self, value: Any, data: bytes, stored: bytes | None) -> None:
+        find = self.find_unstored
+        assert find is not None
+        versions = (data, stored) if stored and stored != data else (data,)
+        with suppress(Exception):  # a warning must not change the command's result
+            warn_of_changes(find(value, True), (find(self.decode(each), True) for each in versions))
 
     def _check_unstored(self, objects: Sequence[Any], data: bytes, is_strict: bool) -> None:
         find = self.find_unstored

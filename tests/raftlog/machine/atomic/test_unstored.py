@@ -114,3 +114,30 @@ def test_an_attribute_of_an_otherwise_immutable_value_is_rejected(is_row):
     (plot := Plot()).points[0] = Point(1)
     with pytest.raises(TypeError, match="label is no field"):
         plot.label()
+
+
+@pytest.mark.parametrize(
+    "statement, names",
+    [
+        ("row.paid = True", ["paid"]),
+        ("row.count += 1; row._payer = Line()", ["_payer"]),
+        ("row.notes.append(1)", ["notes"]),
+        ("row.count += 1", []),
+        ("row.count += 1; row.double += 2", []),
+    ],
+)
+def test_a_change_of_what_a_hook_sets_gets_one_warning(statement, names, caplog):
+    @dataclass
+    class Bill:
+        count: int = 1
+
+        def __post_init__(self):
+            self.paid, self._payer, self.notes, self.double = False, None, [], 2 * self.count
+            self.token, self.ratio = object(), float("nan")
+
+    codec = ValueCodec("rows", Bill)
+    stored = codec.to_store(row := Bill())
+    exec(statement, globals(), {"row": row})  # noqa: S102
+    for _ in range(2):
+        assert codec.to_store(row, stored, is_strict=True) == codec.encode(row)
+    assert [record.args[1] for record in caplog.records] == names
