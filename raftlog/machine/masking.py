@@ -38,11 +38,13 @@ def masked_arguments(arguments: Iterable[object], positions: Collection[int]) ->
     return [MASK if position in positions else value for position, value in enumerate(arguments)]
 
 
-def masked_value(machine: type[StateMachine], value: object) -> object:
-    """Return an untyped value from anywhere in a class's state, or `MASK` if it may be or contain a secret."""
-    return (
-        value if isinstance(value, int | float | None) or not has_secrets(unwrapped_class(machine)) else MASK
-    )
+def masked_value(machine: type[StateMachine], value: object, *, had_secrets: bool = False) -> object:
+    """Return an untyped value from anywhere in a class's state, or `MASK` if it may be or contain a secret.
+
+    `had_secrets` says that the code which has stored the value may have declared a secret.
+    """
+    may_be_secret = had_secrets or has_secrets(unwrapped_class(machine))
+    return MASK if may_be_secret and not isinstance(value, int | float | None) else value
 
 
 def secret_positions(call: Call) -> tuple[int, ...]:
@@ -52,9 +54,11 @@ def secret_positions(call: Call) -> tuple[int, ...]:
 
 @cache
 def has_secrets(machine: type[StateMachine]) -> bool:
-    """Return whether a class declares a secret in a parameter, an attribute or an event."""
+    """Return whether a class or a predecessor declares a secret in a parameter, an attribute or an event."""
     if not issubclass(machine, Machine):
         return False
+    if machine._predecessor is not None and has_secrets(machine._predecessor):
+        return True
     stored = (*machine._attributes.saved_types.values(), *machine.emits)
     return any(secret_positions(method.call) for method in machine_methods(machine).values()) or any(
         _contains_secret(type_tree(hint)) for hint in stored

@@ -5,6 +5,7 @@ have changed their meaning, as after an enum was reordered.
 """
 
 import dataclasses
+import hashlib
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -36,6 +37,8 @@ MAX_ITEMS = 200
 """The number of items that are compared at each end of a long container."""
 MEMBER = re.compile(r"<(\w+): (.*)>")
 """Matches the text of an enum member, and captures its name and value."""
+SECRET_HASH = re.compile(r" secret:[0-9a-f]{16}")
+"""Matches the part of a leaf that tells secrets apart. No message may show it."""
 _EXACT = 1 << 53
 _PLAIN = (int, str, bytes, bool, type(None))
 
@@ -104,6 +107,10 @@ def _leaves_of_object(
         names = tuple(zip(value.__struct_fields__, value.__struct_encode_fields__, strict=True))
     elif dataclasses.is_dataclass(value) or hasattr(kind, "__attrs_attrs__") or field_names(kind):
         names = tuple((name, name) for name in field_names(kind))
+    elif hasattr(value, "get_secret_value"):
+        digest = hashlib.sha256(ascii(value.get_secret_value()).encode()).hexdigest()
+        yield place, f"{value!r} secret:{digest[:16]}"
+        return
     else:
         yield place, repr(value)
         return

@@ -12,7 +12,7 @@ from raftlog.machine.serialization import split_call
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.upgrade.comparison import BehaviorChange, Comparison
 from raftlog.upgrade.diff import Difference, call_pairs, has_same_structure, type_pairs
-from raftlog.upgrade.flatten import COLUMN, COLUMNS, LENGTH, MEMBER, PENDING, QUERY
+from raftlog.upgrade.flatten import COLUMN, COLUMNS, LENGTH, MEMBER, PENDING, QUERY, SECRET_HASH
 from raftlog.upgrade.replay import RecordedCommand
 from raftlog.upgrade.schema import Dependency, MethodSchema, Schema, TypeSchema
 
@@ -57,7 +57,8 @@ def describe(comparison: Comparison, finding: BehaviorChange, place: Callable[[R
     blamed = _blamed(comparison, finding, name)
     likely_causes = causes(comparison.old, new, blamed)[:_MAX_CAUSES]
     remedies = [] if types_changed(comparison.old, new) else [_remedy(comparison, finding, blamed)]
-    return ". ".join([_difference(comparison, call, finding), *map(_capitalised, likely_causes), *remedies])
+    difference = SECRET_HASH.sub("", _difference(comparison, call, finding))
+    return ". ".join([difference, *map(_capitalised, likely_causes), *remedies])
 
 
 def _blamed(comparison: Comparison, finding: BehaviorChange, command: str) -> str:
@@ -77,8 +78,12 @@ def _difference(comparison: Comparison, call: str, finding: BehaviorChange) -> s
     was, now = _value(difference.old), "nothing" if difference.new is None else _value(difference.new)
     if was == now:  # an enum member whose value has changed
         was, now = difference.old.strip("<>"), str(difference.new).strip("<>")
-    if MASK in was + now:  # only one version declares the value secret
-        was, now = (repr(MASK) if text.startswith(("'", '"')) else text for text in (was, now))
+    if SECRET_HASH.search(was) and SECRET_HASH.search(now):
+        was, now = "a secret", "another secret"
+    elif SECRET_HASH.search(was + now):  # only one version declares the value secret
+        was, now = (
+            repr(MASK) if text.removeprefix("b").startswith(("'", '"')) else text for text in (was, now)
+        )
     where = _place_text(machine, difference)
     # A query's arguments come from any recorded command.
     if finding.query and any(_secrets(comparison, method) for method in comparison.old.calls):
@@ -125,7 +130,7 @@ def _remedy(comparison: Comparison, finding: BehaviorChange, name: str) -> str:
 
 def rename_text(machine: str, parent: str, old_name: str, new_name: str) -> str:
     """Explain what a renamed attribute or field would lose, and how to keep it."""
-    owner = f"{machine}.{parent}" if parent else machine
+    owner = f"{machine}.{SECRET_HASH.sub('', parent)}" if parent else machine
     return (
         f"{owner}.{old_name} seems to be {owner}.{new_name} now: snapshots hold it as "
         f"`{old_name}`, and its content would be lost."

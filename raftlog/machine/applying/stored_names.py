@@ -25,6 +25,7 @@ from raftlog.core.deployment import StoredNames
 from raftlog.machine.atomic.value_codec import describe_type, runs_user_code
 from raftlog.machine.division import unwrapped_class
 from raftlog.machine.handler import handlers_of
+from raftlog.machine.masking import has_secrets
 from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
@@ -103,11 +104,13 @@ class _Record(msgspec.Struct):
     """The shapes by the hash of their content, so that equal layouts mean the same at every depth."""
     signatures: dict[str, str] = {}
     """A hash of each message's type."""
+    has_secrets: bool = True
+    """Whether the code may declare a secret. The records of earlier releases do not say."""
 
 
 def stored_names(machine: type[StateMachine]) -> StoredNames:
     """Return the names and defaults in a class's attributes, timers and unhandled events, for `ChangedMeanings`."""
-    record = _Record()
+    record = _Record(has_secrets=has_secrets(unwrapped_class(machine)))
 
     def layouts(annotations: Mapping[str, Any], *, all_defaults: bool = False) -> dict[str, _Layout]:
         found = {
@@ -120,7 +123,8 @@ def stored_names(machine: type[StateMachine]) -> StoredNames:
     # An attribute stores a factory's result as soon as it is restored. Timers and events keep their first bytes.
     record.messages = layouts(messages := _message_types(machine), all_defaults=True)
     record.signatures = {place: _signature(messages[place]) for place in sorted(messages)}
-    return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if record.shapes or messages else ()
+    is_needed = record.shapes or messages or record.has_secrets
+    return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if is_needed else ()
 
 
 class ChangedMeanings:
@@ -133,7 +137,8 @@ class ChangedMeanings:
 
     def __init__(self, before: StoredNames, machine: type[StateMachine], version: int) -> None:
         entry = dict(before).get(_LABEL)
-        record = msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record()
+        record = msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record(has_secrets=False)
+        self.had_secrets = record.has_secrets
         self._shapes = record.shapes
         self._attributes = self._searches(
             _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)

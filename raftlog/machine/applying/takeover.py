@@ -379,7 +379,8 @@ class Takeover:
                 self._drop(place)
 
     def _shown(self, value: object) -> str:
-        text = repr(masked_value(self._applier.class_versions.newest, value))
+        newest = self._applier.class_versions.newest
+        text = repr(masked_value(newest, value, had_secrets=self._meanings.had_secrets))
         return text if len(text) <= _MAX_SHOWN else f"{text[:_MAX_SHOWN]}..."
 
     def _lose_if(self, finding: str, where: str = "a stored") -> None:

@@ -13,7 +13,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.takeover import StateLost
 from raftlog.machine.masking import MASK, masked_call, masked_value
 from raftlog.server.console.log_entries import entry_rows
-from tests.raftlog.machine.applying.test_takeover import shop, take_over
+from tests.raftlog.machine.applying.test_takeover import deployed, shop, take_over
 from tests.support.logs import Log, sessionless
 
 SECRET = SecretStr("Zx81")
@@ -124,3 +124,37 @@ def test_one_secret_anywhere_in_a_class_masks_its_untyped_values(place):
 
     for value in ("Zx81", b"Zx81", ["Zx81"], {"token": "Zx81"}):
         assert masked_value(Issuer, value) == (MASK if place else value)
+
+
+def test_a_takeover_masks_a_secret_that_only_the_old_code_declares():
+    @dataclass
+    class Plain:
+        text: str
+
+        def __post_init__(self):
+            self.text = self.text.lower()
+
+    old = deployed(shop(token=(Token, lambda: Token(SECRET))), Log())
+    with pytest.raises(StateLost) as loss:
+        take_over(old, shop(token=(Plain, lambda: Plain(""))))
+    assert str(loss.value) == f"Shop.token.text would change from '{MASK}' to '{MASK}'"
+
+
+@pytest.mark.parametrize("is_key", [False, True])
+def test_a_comparison_finds_a_changed_secret_and_shows_not_even_its_hash(is_key):
+    def keeper(change):
+        class Keeper(Machine):
+            kept: dict[SecretStr, SecretStr] | None = None
+
+            @command
+            def put(self, secret: SecretStr) -> None:
+                changed = SecretStr(change(secret.get_secret_value()))
+                self.kept = {changed: secret} if is_key else {secret: changed}
+
+        return Keeper
+
+    calls = [msgspec.msgpack.encode(("put", "Zx81"))]
+    check_upgrade(keeper(str), keeper(str.strip), calls)
+    with pytest.raises(CheckFailed, match="nothing" if is_key else "another secret") as failure:
+        check_upgrade(keeper(str), keeper(str.lower), calls)
+    assert not any(text in str(failure.value) for text in ("x81", "secret:"))
