@@ -24,6 +24,12 @@ def mark_rolled_back(error: BaseException) -> None:
     vars(error)[_MARK] = True
 
 
+def copy_rollback_mark(error: BaseException, replacement: BaseException) -> None:
+    """Mark an exception that is raised in place of `error`, if `error` has ended a transaction."""
+    if _MARK in vars(error):
+        mark_rolled_back(replacement)
+
+
 def is_rolled_back(machine: type, error: BaseException) -> bool:
     """Return whether the command whose `apply` has raised `error` has certainly changed nothing."""
     return rolls_back(machine) and _MARK in vars(error)

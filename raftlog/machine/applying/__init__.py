@@ -5,6 +5,8 @@
 - `faults`: decides whether an exception becomes a result or stops the replica.
 - `isolation`: gives the user's code the same interpreter settings on every thread.
 - `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
+- `error_handlers`: whether the running line is under a handler of TypeError.
+- `stray_values`: mistyped values that a command has spread to other places.
 - `mistyped_fields`, `state_search`: undo such an update if a command leaves its mistyped value in the state.
 - `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 - `class_versions`, `fingerprint`: which version of the user's class runs, and a hash of its source.

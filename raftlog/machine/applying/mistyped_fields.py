@@ -1,7 +1,8 @@
 """`MistypedFields`: lets a command hold mistyped values for a while, and fails it if they remain in the state.
 
 `PartialUpdates` reports each value that it cannot convert. Nearly all of them are corrected by the end, or belong to an
-object that nothing refers to any more. Only for the others is the state searched.
+object that nothing refers to any more. Only for the others is the state searched. `StrayValues` covers the
+places to which the command has spread such a value.
 """
 
 import copy
@@ -16,8 +17,10 @@ from raftlog.core.versions import JUDGES_FINAL_STATE
 from raftlog.machine.applying.faults import stops_applying
 from raftlog.machine.applying.state_classes import ClassFields
 from raftlog.machine.applying.state_search import StateSearch
+from raftlog.machine.applying.stray_values import StrayValues
 from raftlog.machine.division import is_atomic, unwrapped_machine
 from raftlog.machine.result import Result
+from raftlog.machine.rollback import copy_rollback_mark
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.object_fields import set_field
@@ -54,6 +57,9 @@ class MistypedFields:
     def __init__(self) -> None:
         self.running: type[StateMachine] | None = None
         """The class whose command or migration is running. Only then may updates be added."""
+        self._machine: StateMachine | type[StateMachine] | None = None
+        self._strays: StrayValues | None = None
+        self._first_line = ""
         self.objects: dict[int, _Watched] = {}
         self._classes: set[type] = set()
         """The classes of all objects that the command has added, including forgotten objects."""
@@ -66,22 +72,23 @@ class MistypedFields:
             TypeError: the work has left a mistyped value in the state. That update is undone.
         """
         outer, self.running = self.running, machine if isinstance(machine, type) else type(machine)
+        outer_machine, self._machine = self._machine, machine
         try:
             result = work(*args)
         except BaseException as error:
-            if self.objects and not stops_applying(error, JUDGES_FINAL_STATE):
+            if self._classes and not stops_applying(error, JUDGES_FINAL_STATE):
                 if isinstance(machine, type) or is_atomic(type(machine)):
                     self._raise_with_lines(error)
-                else:
-                    self._repair(machine)
+                elif problem := self._repair(machine, has_failed=True):
+                    error.add_note(problem)
             raise
         else:
-            if self.objects:
+            if self._classes:
                 self._check_state(cast(StateMachine, result) if isinstance(machine, type) else machine)
             return result
         finally:
-            self.running = outer
-            if self._classes:
+            self.running, self._machine = outer, outer_machine
+            if self._classes or self._strays:
                 self._clear()
 
     def run_batch(
@@ -99,17 +106,25 @@ class MistypedFields:
             for ordinal in range(len(results), end):
                 context.ordinal = ordinal
                 result = apply(commands[ordinal].body, context)
-                if self.objects:
+                if self._classes:
                     self._check_state(machine)
                 results.append(result)
 
         self.run(machine, apply_each)
+
+    def sample_state(self, keys: Callable[[], Sequence[object]]) -> None:
+        """Sample the state before the command's first mistyped value can spread."""
+        machine = self._machine
+        if self._strays is None and isinstance(machine, StateMachine) and not is_atomic(type(machine)):
+            self._strays = StrayValues(unwrapped_machine(machine), keys())
 
     def add(self, value: object, fields: ClassFields, name: str, update: Update) -> None:
         """Record that an update has put a mistyped value into a field of an object."""
         self._until_sweep -= 1
         if not self._until_sweep:
             self._sweep()
+        if not self._classes:
+            self._first_line = update.line
         self._classes.add(type(value))
         self.objects.setdefault(id(value), _Watched(value, fields, {})).updates[name] = update
 
@@ -142,6 +157,7 @@ class MistypedFields:
 
     def _clear(self) -> None:
         self.objects, self._classes, self._until_sweep = {}, set(), _SWEEP_INTERVAL
+        self._strays = None
 
     def _sweep(self) -> None:
         self._forget_unreferenced()
@@ -171,9 +187,26 @@ class MistypedFields:
                 for name in _unconverted(each)
             )
             if lines:
-                raise TypeError("; ".join([str(error), *lines])).with_traceback(error.__traceback__) from None
+                explained = TypeError("; ".join([str(error), *lines]))
+                copy_rollback_mark(error, explained)
+                raise explained.with_traceback(error.__traceback__) from None
 
-    def _repair(self, machine: StateMachine) -> str:
+    def _repair(self, machine: StateMachine, *, has_failed: bool = False) -> str:
+        """Remove the mistyped values from the state. Describe what has changed, or return ""."""
+        problem, strays = self._undo_updates(machine), self._strays
+        if strays is None:  # a migration, which may take time in proportion to the state
+            strays = StrayValues(unwrapped_machine(machine), is_sampled=False)
+        elif not (problem or has_failed or strays.are_in_sample()):
+            return ""
+        if not (repairs := strays.remove()):
+            return problem
+        spread = (
+            f"after the mistyped update in {self._first_line}, other places held values that no snapshot could save: "
+            f"{'; '.join(repairs)}. Convert the value before you use it"
+        )
+        return f"{problem}. Also, {spread}" if problem else spread
+
+    def _undo_updates(self, machine: StateMachine) -> str:
         """Undo the updates whose mistyped values are in the state. Describe the first of them, or return ""."""
         self._forget_unreferenced()
         # Corrected objects go first: their earlier values may be all that refers to a scratch object.

@@ -8,21 +8,23 @@ wrapper converts each new value to the type of its field. If that fails, the wra
 `PartialUpdates.run`, the wrappers change nothing.
 """
 
-import ast
 import dis
 import os
 import re
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from datetime import date
+from enum import Enum
 from functools import cache, wraps
 from operator import attrgetter
 from types import FrameType, ModuleType
 from typing import Any, Final, TypeVar
+from uuid import UUID
 
 import msgspec
 
+from raftlog.machine.applying.error_handlers import ErrorHandlers
 from raftlog.machine.applying.fingerprint import always_imported
 from raftlog.machine.applying.mistyped_fields import MistypedFields, Update
 from raftlog.machine.applying.state_classes import MISSING, ClassFields, state_classes
@@ -31,7 +33,6 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, has_node
 from raftlog.machine.values.object_fields import set_field
-from raftlog.util.syntax_trees import parse_source
 
 R = TypeVar("R")
 
@@ -69,9 +70,7 @@ class PartialUpdates:
         named = {name for text in modules.values() for name in _OPERATIONS.findall(text)}
         uses_replace = not named.isdisjoint(("replace", "_replace", "evolve"))
         self._modules = {module.__name__: text for module, text in modules.items()}
-        self._guarded_lines = {
-            (module, *line) for module, text in self._modules.items() for line in _guarded_lines(text)
-        }
+        self._handlers = ErrorHandlers(self._modules)
         self.copied: dict[type, ClassFields] = {}
         """The classes whose changed copies are checked."""
         self.assigned: dict[type, ClassFields] = {}
@@ -139,6 +138,7 @@ class PartialUpdates:
                 return False  # nothing could take the value's place
             before[name] = fields.defaults.get(name)
         _wrap_copying(cls)
+        mistyped.sample_state(self._likely_keys)
         update = Update(line, before, frozenset(newly_set))
         mistyped.add(value, fields, name, mistyped.without_mistyped(original, update))
         return True
@@ -146,15 +146,21 @@ class PartialUpdates:
     def _line_of_update(self) -> str | None:
         """Return the user's running line, or None if the command is prepared to catch a TypeError from that line."""
         line = ""
-        frame: FrameType | None = sys._getframe(1)
-        while frame is not None and (code := frame.f_code) is not MistypedFields.run.__code__:
-            module = frame.f_globals.get("__name__")
-            if not f"{module}.".startswith(_LIBRARIES):
-                if (module, code.co_name, frame.f_lineno) in self._guarded_lines:
-                    return None
-                line = line or f"{os.path.basename(code.co_filename)} line {frame.f_lineno}"
-            frame = frame.f_back
+        for frame in _user_frames():
+            if self._handlers.may_catch(frame):
+                return None
+            line = line or f"{os.path.basename(frame.f_code.co_filename)} line {frame.f_lineno}"
         return line
+
+    def _likely_keys(self) -> list[object]:
+        """Return the values of the command's variables that may be the keys of the entries that it changes."""
+        return [
+            value
+            for frame in _user_frames()
+            if frame.f_globals.get("__name__") in self._modules
+            for value in frame.f_locals.values()
+            if isinstance(value, str | int | bytes | UUID | Enum | date)
+        ]
 
 
 @cache
@@ -170,22 +176,13 @@ def run_with_final_check(machine: StateMachine, call: Callable[..., R], *args: o
     return _running.mistyped.run(machine, call, *args)
 
 
-def _guarded_lines(source: str) -> Iterator[tuple[str, int]]:
-    """Yield the function and number of each line under an `except` or `suppress` that names TypeError."""
-    if "TypeError" not in source:
-        return
-    with suppress(SyntaxError, ValueError):
-        functions = (node for node in ast.walk(parse_source(source)) if isinstance(node, ast.FunctionDef))
-        for name, node in ((function.name, node) for function in functions for node in ast.walk(function)):
-            if isinstance(node, ast.Try):
-                caught = [handler.type for handler in node.handlers if handler.type is not None]
-            elif isinstance(node, ast.With):
-                caught = [item.context_expr for item in node.items]
-            else:
-                continue
-            if any(getattr(part, "id", "") == "TypeError" for each in caught for part in ast.walk(each)):
-                for line in range(node.body[0].lineno, (node.body[-1].end_lineno or 0) + 1):
-                    yield name, line
+def _user_frames() -> Iterator[FrameType]:
+    """Yield the frames of the running command, innermost first."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code is not MistypedFields.run.__code__:
+        if not f"{frame.f_globals.get('__name__')}.".startswith(_LIBRARIES):
+            yield frame
+        frame = frame.f_back
 
 
 def _checked_copy(value: R, names: Iterable[str], original: object = None) -> R:

@@ -62,11 +62,11 @@ class StateSearch:
             if (names := self._names_in(value)) is not None:
                 old = {name: getattr(value, name, None) for name in names}
                 new = {name: visit(item) for name, item in old.items() if visit(item) is not item}
-                return _with_fields(value, {**new, **changes.get(id(value), {})})
+                return with_fields(value, {**new, **changes.get(id(value), {})})
             parts = list(self._parts_of(value))
             if all(visit(part) is part for part in parts if id(part) in self.found):
                 return value
-            return _with_parts(value, list(map(visit, parts)))
+            return with_parts(value, list(map(visit, parts)))
 
         return visit(self._root)
 
@@ -88,7 +88,7 @@ class StateSearch:
         return value if is_container else ()
 
 
-def _with_fields(value: Any, changes: Mapping[str, Any]) -> Any:
+def with_fields(value: Any, changes: Mapping[str, Any]) -> Any:
     """Set attributes, or remove them with `MISSING`. An object whose hash could change is copied instead."""
     if not changes:
         return value
@@ -105,11 +105,11 @@ def _with_fields(value: Any, changes: Mapping[str, Any]) -> Any:
     return value
 
 
-def _with_parts(container: Any, parts: list[Any]) -> Any:
+def with_parts(container: Any, parts: list[Any]) -> Any:
     """Refill a container, or copy an immutable container. The parts of a dict are its keys and then its values."""
     if isinstance(container, tuple | frozenset):
         return type(container)(parts)
-    size = len(container)
+    size = len(parts) // 2
     container.clear()
     if hasattr(container, "keys"):
         for key, item in zip(parts[:size], parts[size:], strict=True):

@@ -426,3 +426,9 @@ def test_check_machine_reports_what_a_command_leaves():
     check_machine(Shop, [encode_call(Shop.run, "rounded")])
     with pytest.raises(AssertionError, match=r"line \d+ was never corrected.*Order.cents"):
         check_machine(Shop, [encode_call(Shop.run, "unrounded")])
+
+
+@pytest.mark.parametrize("machine", [Shop, AtomicShop])
+def test_only_an_atomic_class_reports_a_rollback(machine):
+    (node := Node(machine)).run(patched)
+    assert node.faults[0].is_rolled_back is (machine is AtomicShop)

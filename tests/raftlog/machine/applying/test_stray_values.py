@@ -1,0 +1,91 @@
+"""A mistyped value that spreads from a checked update does not stay in the state."""
+
+from typing import TypedDict
+
+import pytest
+
+from raftlog import Machine, command
+from raftlog.machine.applying.stray_values import StrayValues
+from raftlog.machine.result import Kind
+from tests.raftlog.machine.applying.test_mistyped_fields import Node, Order, Price, Row
+
+
+class Totals(TypedDict):
+    cents: int
+
+
+class Ledger(Machine):
+    order: Order
+    total: int = 7
+    price: Price | None = None
+    totals: Totals
+    few: dict[int, int]
+    many: dict[int, Row]
+    short: list[int]
+    long: list[int]
+    members: set[int]
+
+    def __init__(self):
+        self.order, self.totals, self.few, self.members = Order(), {"cents": 1}, {1: 1, 2: 2}, {1}
+        self.many, self.short, self.long = {key: Row() for key in range(40)}, [1, 2], list(range(40))
+
+    @command
+    def spread(self, statement: str, ending: str, key: int = 5) -> None:
+        draft = self.order.model_copy(update={"cents": 2.75})
+        exec(statement, globals(), {"self": self, "x": draft.cents, "key": key})  # noqa: S102
+        if ending == "stored":
+            self.order = draft
+        elif ending == "corrected":
+            draft.cents = 3
+        elif ending == "crash":
+            raise KeyError
+
+
+@pytest.mark.parametrize("ending", ["stored", "corrected", "scratch", "crash"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "self.total += x",
+        "self.price = Price(x)",
+        "self.totals['cents'] += x",
+        "self.few[1] += x",
+        "self.few[3] = x",
+        "self.few[x] = 1",
+        "self.many[key].cents += x",
+        "self.many[key] = Row(x, tax=1)",
+        "self.many[99] = Row(x)",
+        "self.short.insert(0, x)",
+        "self.short[0] = x",
+        "self.long += [x, x]",
+        "self.members.add(x)",
+    ],
+)
+def test_a_stray_value_fails_the_command_and_is_undone(statement, ending):
+    before = (node := Node(Ledger)).snapshot()
+    assert node.call(Ledger.spread, statement, ending).kind is Kind.FAULT
+    assert node.snapshot() == before
+
+
+@pytest.mark.parametrize("ending", ["stored", "crash"])
+@pytest.mark.parametrize(
+    "value, left, text", [("x", 3, "is rounded from 2.75 to 3"), ("str(x)", "2.75", "has no known earlier")]
+)
+def test_a_fault_reports_values_outside_the_sample(ending, value, left, text):
+    (node := Node(Ledger)).call(Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", ending)
+    assert (node.state.many[20].tax, node.state.total) == (left, 8)
+    with pytest.raises((TypeError, KeyError), match=rf"Ledger.many\[20\].tax {text}"):
+        raise node.faults[0].cause
+
+
+def test_each_command_has_its_own_sample():
+    node = Node(Ledger)
+    node.call(Ledger.spread, "self.total = 8", "scratch")
+    node.call(Ledger.spread, "self.total = x; self.long += [x, 1]", "scratch")
+    assert (node.state.total, node.state.long[39:]) == (8, [39, 1])
+
+
+def test_a_correct_command_needs_no_search_and_is_not_blamed_for_older_values(monkeypatch):
+    monkeypatch.delattr(StrayValues, "remove")
+    node = Node(Ledger)
+    node.state.total = node.state.many[20].tax = 0.5
+    assert node.call(Ledger.spread, "self.long.append(round(x))", "scratch").kind is Kind.OK
