@@ -8,8 +8,6 @@ that sample. Only a command that fails has the whole state searched.
 import copy
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from decimal import Decimal
 from functools import cache
 from itertools import islice
 from typing import Any, Final
@@ -191,13 +189,18 @@ class StrayValues:
         for position, (key, inner, part, _) in enumerate(parts):
             before = known.get(key)
             where = f"a member of {path}" if is_set else f"{path}[{key if is_dict else position!r}]"
-            is_new = old is not None and (old.content is not None or position >= old.length)
-            if not before and (
-                (is_dict and self._has_stray(place.key, key, None))
-                or ((is_new or is_set) and self._has_stray(inner, part, None))
-            ):
+            # Any other stray value may come from an acknowledged command, and is only reported.
+            is_new = (
+                old is not None
+                and not before
+                and (old.content is not None or (not is_set and position >= old.length))
+            )
+            has_stray_key = is_dict and self._has_stray(place.key, key, None)
+            if is_new and (has_stray_key or self._has_stray(inner, part, None)):
                 self._repairs.append(f"{where} is removed")
             else:
+                if has_stray_key:
+                    self._repair_whole(place.key, key, None, f"the key of {where}")
                 keys.append(key)
                 items.append(self._repair(inner, part, before, where))
         return with_parts(value, keys + items if is_dict else items)
@@ -206,12 +209,6 @@ class StrayValues:
         if old and old.content is not None and place.holds(old.content):
             self._repairs.append(f"{path} has its earlier items again")
             return copy.deepcopy(old.content)
-        with suppress(ValueError, ArithmeticError):  # not finite
-            if isinstance(value, float | Decimal) and place.holds(rounded := round(value)):
-                self._repairs.append(
-                    f"{path} is rounded from {value} to {rounded}, as its earlier value is unknown"
-                )
-                return rounded
         self._repairs.append(
             f"{path} has no known earlier value, so snapshots fail until a command corrects it"
         )

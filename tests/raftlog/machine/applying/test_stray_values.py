@@ -68,7 +68,7 @@ def test_a_stray_value_fails_the_command_and_is_undone(statement, ending):
 
 @pytest.mark.parametrize("ending", ["stored", "crash"])
 @pytest.mark.parametrize(
-    "value, left, text", [("x", 3, "is rounded from 2.75 to 3"), ("str(x)", "2.75", "has no known earlier")]
+    "value, left, text", [("x", 2.75, "has no known earlier"), ("str(x)", "2.75", "has no known earlier")]
 )
 def test_a_fault_reports_values_outside_the_sample(ending, value, left, text):
     (node := Node(Ledger)).call(Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", ending)
@@ -89,3 +89,11 @@ def test_a_correct_command_needs_no_search_and_is_not_blamed_for_older_values(mo
     node = Node(Ledger)
     node.state.total = node.state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "self.long.append(round(x))", "scratch").kind is Kind.OK
+
+
+def test_a_fault_keeps_what_earlier_commands_have_stored():
+    state = (node := Node(Ledger)).state
+    state.many, state.members = {0.5: Row(), **state.many}, {0.5, *range(40)}
+    state.many[20].tax = 0.5
+    assert node.call(Ledger.spread, "pass", "crash").kind is Kind.FAULT
+    assert (0.5 in state.many, 0.5 in state.members, state.many[20].tax) == (True, True, 0.5)
