@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.jepsen_like.real.test_raft_cluster import BLOCK
+from tests.docs.pages import BLOCK
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.support import ROOT
 from tests.support.processes import raftlog

@@ -9,7 +9,7 @@ from raftlog import BlockingClient, CallUnknown, Client
 from raftlog.cli.exit_codes import Exit
 from statemachines.kv import KeyValue
 from tests.docs.reader import follow
-from tests.raftlog.server.test_stuck_command import Spinning
+from tests.integration.groups.machines import Spinning
 from tests.support.processes import initialise_cluster, raftlog, running_node
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -7,7 +7,7 @@ import pytest
 from raftlog.server.internal_errors import STRICT_VARIABLE
 from tests.docs.pages import python_blocks
 from tests.docs.reader import follow
-from tests.raftlog.server.test_http_app import fetch
+from tests.raftlog.server.http.support import fetch
 from tests.support.processes import initialise_cluster, running_node
 
 BROKEN = """

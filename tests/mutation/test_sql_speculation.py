@@ -4,7 +4,7 @@ from typing import Any
 
 from raftlog import Level
 from tests.statemachines.sql.in_process_client import LocalClient, connect
-from tests.statemachines.sql.test_commit_pipeline import Leader
+from tests.statemachines.sql.support import Leader
 
 
 def test_a_lost_commit_leaves_the_dry_run_of_the_next_writer() -> None:

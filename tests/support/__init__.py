@@ -1,6 +1,6 @@
 """Helpers that tests of all packages share.
 
-- `cluster`, `operator`: the simulated cluster of whole nodes, and an `Operator` that reaches its nodes.
+- `cluster`: the simulated cluster of whole nodes. `placement` and `splitting` move and split its groups.
 - `servers`: real servers inside the test's event loop.
 - `processes`: the `raftlog` command, and the launcher of node processes. `preloading` makes their starts cheap.
 - `polling`: waiting for a condition.

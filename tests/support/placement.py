@@ -12,9 +12,20 @@ from raftlog.core.split import Split, running_split
 from raftlog.core.versions import ATTACHES_GROUPS, PLACES_GROUPS
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.naming import spec_of_class
+from raftlog.machine.result import Kind
 from raftlog.node.placement.status import PlacementStatus
-from tests.support.cluster import Host, SimulatedCluster, as_member, current_leader, leader_of
+from tests.support.cluster import (
+    Host,
+    SimulatedCluster,
+    additions,
+    as_member,
+    current_leader,
+    leader_of,
+    submit,
+    value,
+)
 from tests.support.polling import until
+from tests.support.tally import Tally
 
 
 async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shards=0, replicas=3) -> list[int]:
@@ -137,3 +148,61 @@ async def split_machine(world: SimulatedCluster, name: str, shards: int, **optio
     )
     assert name not in dict(group_list(world).cancelled_splits), group_list(world).cancelled_splits
     return list(range(first, first + shards))
+
+
+async def add_tallies(world, count, replicas=3):
+    """Add placed state machines, and count each of them up to 60, which takes a snapshot under `SMALL`."""
+    groups = [(await add_placed(world, f"t{number}", Tally, replicas=replicas))[0] for number in range(count)]
+    for group in groups:
+        for _ in range(60):
+            await increment(world, group)
+    return groups
+
+
+async def increment(world, group):
+    async def attempt():
+        if (leader := group_leader(world, group)) is None:
+            return None
+        [result] = await submit(leader.node, additions(), group).wait()
+        return result.kind is not Kind.FAILED and value(result)
+
+    return await until(attempt)
+
+
+async def start_move(world, group, *targets):
+    """Drain all other nodes, and wait until the targets have replicas."""
+    others = tuple(host.id for host in world.hosts if host not in targets)
+    await change_placement(world, drain=others, undrain=tuple(host.id for host in targets))
+    await until(lambda: set(targets) <= set(hosts_of(world, group)), interval=0.002)
+
+
+async def move(world, group, *targets):
+    await start_move(world, group, *targets)
+    await until(lambda: set(targets) == set(hosts_of(world, group)), interval=0.1)
+
+
+SECOND = 1_000_000
+
+
+async def wait_for_summary(world, text, timeout=30):
+    def status():
+        found = leader_of(world).node.placer.status
+        return found if found and text in found.summary() else None
+
+    return await until(status, timeout, what=f"{text!r} in the placement's summary", interval=0.2)
+
+
+def nodes_of(world, group):
+    placement = group_list(world).placement_of(group)
+    return set() if placement.is_moving else {host for host in world.hosts if host.id in placement.nodes}
+
+
+def block_replicas(host):
+    """Let a node report as usual, while its new replicas hear from no leader."""
+    open_group = host.node.open_group
+
+    def open_deaf(group, machine):
+        open_group(group, machine)
+        host.node.replica(group).receive = lambda message: False
+
+    host.node.open_group = open_deaf

@@ -1,6 +1,7 @@
 """Each import contract refuses the imports that it forbids."""
 
 import pathlib
+import re
 import subprocess
 import sys
 import tomllib
@@ -141,3 +142,14 @@ def test_every_broken_import_contract_is_named(project: pathlib.Path) -> None:
     held, sentences = check_contracts(project)
     assert not held
     assert [(path, line) for path, line, sentence in BREACHES if sentence not in sentences] == [], sentences
+
+
+def test_no_test_file_is_imported() -> None:
+    imports = re.compile(r"^ *(?:from|import) tests\b[\w., ]*?(?:\([^)]*?)?\b(test_\w+)", re.MULTILINE)
+    found = [
+        f"{path.relative_to(ROOT)} imports {name}"
+        for path in sorted(ROOT.glob("tests/**/*.py"))
+        for name in imports.findall(path.read_text(encoding="utf-8"))
+        if name != path.stem  # a script that a test runs may import that test's file
+    ]
+    assert not found, "move what test files share to tests/support/, or to a module in their folder"

@@ -14,7 +14,7 @@ from raft_etcd.services import Services
 
 from raftlog.client.cluster_file import free_ports
 from raftlog.core.ids import META_GROUP
-from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.raftlog.server.services.gateways import own_node_at
 
 RPCS = {rpc.name.lower(): rpc for each in pb.DESCRIPTOR.services_by_name.values() for rpc in each.methods}
 ALL = {"key": b"\0", "range_end": b"\0"}

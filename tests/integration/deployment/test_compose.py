@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from tests.integration.deployment.sandbox import Sandbox
-from tests.integration.docker.test_compose import COMPOSE, NODES
+from tests.integration.docker.compose_file import COMPOSE, NODES
 from tests.support import ROOT
 from tests.support.polling import wait_until
 

@@ -4,24 +4,17 @@ import re
 from typing import Any
 
 import pytest
-import yaml
 
 from jepsen_like.cli.against import against
 from raftlog.cli.commands import serve
 from raftlog.server import ServeOptions, load_machine
+from tests.integration.docker.compose_file import COMPOSE, NODES
 from tests.support import ROOT
 from tests.support.processes import parse_options
 
-NODES = ("n1", "n2", "n3")
 SPAN = re.compile(r"\A(\d+)s\Z")
 
 
-def unset(text: str) -> str:
-    """As Compose reads it where no variable of the user's is set."""
-    return re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", text)
-
-
-COMPOSE: dict[str, Any] = yaml.safe_load(unset((ROOT / "docker-compose.yml").read_text(encoding="utf-8")))
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
 
 

@@ -1,11 +1,17 @@
 """Machines for clusters with several, and how tests add them and wait for their leaders."""
 
+import asyncio
+import time
 from collections import Counter
+
+from msgspec.structs import replace
 
 from raftlog import Context, Event, Machine, command, query
 from raftlog.core.ids import GroupId
+from raftlog.core.membership_change import AddLearner
+from raftlog.core.ready import Proposed
 from raftlog.core.versions import MANY_GROUPS
-from tests.support.cluster import Host, SimulatedCluster, leader_of, node_of
+from tests.support.cluster import Host, SimulatedCluster, as_member, client_of, leader_of, node_of
 from tests.support.polling import until
 
 
@@ -76,3 +82,50 @@ async def remove_machine(world: SimulatedCluster, name: str) -> None:
     """Remove a machine, and wait until the running nodes have closed it."""
     group = await node_of(leader_of(world)).machines.remove(name)
     await until(lambda: all(group not in host.node.wal.groups() for host in running(world)))
+
+
+async def with_idle_groups(world: SimulatedCluster, count: int) -> None:
+    for number in range(1, count):
+        await add_machine(world, f"purse{number}", Purse)
+    await until(lambda: len(leaders(world)) == len(world.hosts))
+    await asyncio.sleep(1)
+
+
+async def change(world: SimulatedCluster, *changes) -> None:
+    answer = await node_of(leader_of(world)).request(
+        0, lambda raft, now: raft.propose_membership(changes, now)
+    )
+    assert isinstance(answer, Proposed), answer
+
+
+async def join(world: SimulatedCluster, host: Host, **wishes) -> None:
+    await host.bootstrap(world.membership)
+    await host.start()
+    await change(world, AddLearner(replace(as_member(host), **{"promote_when_ready": True, **wishes})))
+
+
+async def with_two_machines(world: SimulatedCluster) -> None:
+    await add_machine(world, "notes", Notes)
+    await add_machine(world, "more", Notes)
+    async with client_of(world, "c", world.founders) as client:
+        await client.call(Notes.note, "kept")
+
+
+async def assert_kept(world: SimulatedCluster, hosts: list[Host]) -> None:
+    async with client_of(world, "d", hosts) as client:
+        assert await client.call(Notes.all) == ["kept"]
+
+
+class Spinning(Machine):
+    total: int = 0
+
+    @command
+    def add(self) -> int:
+        self.total += 1
+        return self.total
+
+    @command
+    def spin(self) -> None:
+        self.total += 100
+        while True:
+            time.sleep(0.001)

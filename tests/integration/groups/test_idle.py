@@ -9,8 +9,15 @@ import pytest
 from raftlog import Level
 from raftlog.node.replica import Replica
 from raftlog.testing.transport import SimTransport
-from tests.integration.groups.machines import Notes, Purse, add_machine, leader_in, leaders, remove_machine
-from tests.raftlog.node.test_disk_health import slow_down_syncs
+from tests.integration.groups.machines import (
+    Notes,
+    Purse,
+    add_machine,
+    leader_in,
+    remove_machine,
+    with_idle_groups,
+)
+from tests.raftlog.server.failing_disks import slow_down_syncs
 from tests.support.cluster import SimulatedCluster, add, client_of, cluster_test, leader_of, node_of
 from tests.support.polling import until
 
@@ -19,13 +26,6 @@ async def use_lease(world: SimulatedCluster, group: int) -> None:
     released = world.loop.create_future()
     node_of(leader_in(world, group)).read(group, Level.LEASE, released.set_result)
     assert await released is None
-
-
-async def with_idle_groups(world: SimulatedCluster, count: int) -> None:
-    for number in range(1, count):
-        await add_machine(world, f"purse{number}", Purse)
-    await until(lambda: len(leaders(world)) == len(world.hosts))
-    await asyncio.sleep(1)
 
 
 @pytest.mark.medium

@@ -5,11 +5,20 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from raftlog.core.membership_change import AddLearner, Demote, Describe, Promote, Remove
-from raftlog.core.ready import Proposed
+from raftlog.core.membership_change import Demote, Describe, Promote, Remove
 from raftlog.core.versions import LEVEL
 from raftlog.node.membership.removal import STOPS_AFTER
-from tests.integration.groups.machines import Notes, add_machine, leader_in, leaders, remove_machine
+from tests.integration.groups.machines import (
+    Notes,
+    add_machine,
+    assert_kept,
+    change,
+    join,
+    leader_in,
+    leaders,
+    remove_machine,
+    with_two_machines,
+)
 from tests.support.cluster import (
     Host,
     SimulatedCluster,
@@ -23,19 +32,6 @@ from tests.support.cluster import (
 from tests.support.polling import until
 
 
-async def change(world: SimulatedCluster, *changes) -> None:
-    answer = await node_of(leader_of(world)).request(
-        0, lambda raft, now: raft.propose_membership(changes, now)
-    )
-    assert isinstance(answer, Proposed), answer
-
-
-async def join(world: SimulatedCluster, host: Host, **wishes) -> None:
-    await host.bootstrap(world.membership)
-    await host.start()
-    await change(world, AddLearner(replace(as_member(host), **{"promote_when_ready": True, **wishes})))
-
-
 async def until_all_have(world: SimulatedCluster, voters: list[Host], learners: tuple[int, ...] = ()) -> None:
     """Wait until each of these voters runs all three groups, in each with the members that group 0 has."""
 
@@ -47,18 +43,6 @@ async def until_all_have(world: SimulatedCluster, voters: list[Host], learners: 
         return (own.voters, own.outgoing, own.learners, own.members) == wanted
 
     await until(lambda: all(is_done(host, group) for host in voters for group in range(3)))
-
-
-async def with_two_machines(world: SimulatedCluster) -> None:
-    await add_machine(world, "notes", Notes)
-    await add_machine(world, "more", Notes)
-    async with client_of(world, "c", world.founders) as client:
-        await client.call(Notes.note, "kept")
-
-
-async def assert_kept(world: SimulatedCluster, hosts: list[Host]) -> None:
-    async with client_of(world, "d", hosts) as client:
-        assert await client.call(Notes.all) == ["kept"]
 
 
 @pytest.mark.medium

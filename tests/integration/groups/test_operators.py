@@ -13,9 +13,17 @@ from raftlog.core.membership import Member
 from raftlog.core.membership_change import Remove
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.node.membership_sync import MembershipFollower
-from tests.integration.groups.machines import Notes, add_machine, leader_in, leaders, remove_machine
-from tests.integration.groups.test_members import assert_kept, join, with_two_machines
-from tests.raftlog.server.http.test_metrics import sample_values
+from tests.integration.groups.machines import (
+    Notes,
+    add_machine,
+    assert_kept,
+    join,
+    leader_in,
+    leaders,
+    remove_machine,
+    with_two_machines,
+)
+from tests.raftlog.server.http.support import sample_values
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test, leader_of, node_of
 from tests.support.polling import until
 from tests.support.tally import Tally

@@ -2,85 +2,25 @@
 
 import json
 import ssl
-from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from raftlog import CallError, shard_of_key
-from raftlog.admin.certificates import Authority
-from raftlog.core.membership import Member, Membership
-from raftlog.core.placement import PlacementChange
-from raftlog.core.versions import PLACES_GROUPS
+from raftlog import shard_of_key
 from raftlog.machine.naming import spec_of_class
 from raftlog.pb import client_pb2 as pb
-from raftlog.server import Server
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.tls import TlsFiles
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
 from statemachines.topics import Topics
-from tests.raftlog.server.access.test_access_control import client_of, http_of, write_list
+from tests.integration.placement.real_nodes import at_leader, move_all, next_event, post, two_nodes
+from tests.raftlog.server.access.support import client_of, http_of
 from tests.raftlog.server.console.browser import browser, needs_browser
-from tests.raftlog.server.front_end.test_port import port_of
-from tests.support.polling import until
-from tests.support.servers import CLUSTER, HERE, member_of_all, options
+from tests.raftlog.server.front_end.support import port_of
+from tests.support.servers import HERE, member_of_all
 
 pytestmark = [pytest.mark.real, pytest.mark.medium, pytest.mark.asyncio]
-
-CALLERS = {"admin": ["admin"], "ada": ["write:store"], "bob": ["write:store"], "guest": ["read:store/app/*"]}
-
-
-@asynccontextmanager
-async def two_nodes(directory, machines):
-    """Yield a server with HTTP and no replicas, and a server with all replicas. `machines` has (class, shards)."""
-    Authority(directory).certify_node("n1", (), days=1)
-    write_list(directory, CALLERS)
-    tls = TlsFiles(directory / "ca.pem", directory / "n1.pem", directory / "n1.key", token="admin")
-    shared = {"tls": tls, "access": directory / "access.toml", "front_end": HERE, "drain_seconds": 0.1}
-    async with (
-        Server(options(directory / "holder", name="holder", **shared)) as holder,
-        Server(options(directory / "entry", name="entry", http=HERE, **shared)) as entry,
-    ):
-        servers = entry, holder
-        members = [Member(s.node_id, s.options.name, s.advertised, s.advertised) for s in servers]
-        for server in servers:
-            await server.initialise(
-                CLUSTER, Membership.of_voters(sorted(members, key=lambda member: member.id))
-            )
-        await until(lambda: all(s.node.status().membership.versions.level >= PLACES_GROUPS for s in servers))
-        await move_all(entry, holder)
-        for name, (kind, shards) in machines.items():
-            await at_leader(servers, "add", name, spec_of_class(kind), kind, shards=shards, replicas=1)
-        await until(
-            lambda: all(s.node.machines.listed.groups_of(name) and s.node.knows_all_machines for s in servers)
-        )
-        assert entry.node.groups() == (0,)
-        yield servers
-
-
-async def at_leader(servers, request, *arguments, **keywords):
-    async def attempt():
-        for server in servers:
-            if server.node.replica(0).raft.leads:
-                with suppress(CallError):
-                    return await getattr(server.node.placer, request)(*arguments, **keywords)
-        return None
-
-    await until(attempt, 60, interval=0.05)
-
-
-async def move_all(source, target):
-    await at_leader(
-        (source, target), "change", PlacementChange(drain=(source.node_id,), undrain=(target.node_id,))
-    )
-    await until(lambda: source.node.groups() == (0,), 120)
-
-
-async def post(http, path, status=200, once=None, **arguments):
-    async with http.post(path, json=arguments, headers={"Idempotency-Key": once} if once else {}) as response:
-        assert response.status == status, await response.text()
-        return await response.json()
 
 
 async def test_callers_keep_their_identity_and_their_streams_while_a_replica_moves(tmp_path):
@@ -129,14 +69,6 @@ async def test_callers_keep_their_identity_and_their_streams_while_a_replica_mov
 
 def changed_keys(event):
     return [change["key"] for change in json.loads(event["data"])["changes"]]
-
-
-async def next_event(response):
-    while True:
-        block = (await response.content.readuntil(b"\n\n")).decode()
-        assert block, "the stream has ended"
-        if "event" in (fields := dict(line.split(": ", 1) for line in block.splitlines() if line)):
-            return fields
 
 
 async def test_http_routes_calls_to_shards(tmp_path):

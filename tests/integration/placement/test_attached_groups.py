@@ -15,7 +15,7 @@ from raftlog.server.machine_loader import load_listed_machine
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from tests.integration.groups.machines import add_machine
-from tests.raftlog.server.services.test_gateway import outsider, own_node_at, unary_at
+from tests.raftlog.server.services.gateways import outsider, own_node_at, unary_at
 from tests.support.cluster import client_of, cluster_test
 from tests.support.placement import (
     add_attached,

@@ -11,7 +11,6 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.members import commands
 from raftlog.core.versions import PLACES_GROUPS
 from statemachines.kv import KeyValue
-from tests.integration.placement.test_moves import increment
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import cluster_test
 from tests.support.placement import (
@@ -19,6 +18,7 @@ from tests.support.placement import (
     change_placement,
     group_leader,
     hosts_of,
+    increment,
     members_of,
     wait_until_balanced,
 )

@@ -2,38 +2,18 @@
 
 import asyncio
 
-from raftlog.machine.result import Kind
-from tests.support.cluster import SMALL, additions, cluster_test, submit, value
+from tests.support.cluster import SMALL, cluster_test
 from tests.support.placement import (
-    add_placed,
+    add_tallies,
     change_placement,
     group_leader,
     hosts_of,
+    increment,
     join,
     replica_counts,
     wait_until_balanced,
 )
 from tests.support.polling import until
-from tests.support.tally import Tally
-
-
-async def add_tallies(world, count, replicas=3):
-    """Add placed state machines, and count each of them up to 60, which takes a snapshot under `SMALL`."""
-    groups = [(await add_placed(world, f"t{number}", Tally, replicas=replicas))[0] for number in range(count)]
-    for group in groups:
-        for _ in range(60):
-            await increment(world, group)
-    return groups
-
-
-async def increment(world, group):
-    async def attempt():
-        if (leader := group_leader(world, group)) is None:
-            return None
-        [result] = await submit(leader.node, additions(), group).wait()
-        return result.kind is not Kind.FAILED and value(result)
-
-    return await until(attempt)
 
 
 @cluster_test(non_members=3, retention=SMALL)

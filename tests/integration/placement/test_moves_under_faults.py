@@ -9,31 +9,22 @@ from raftlog.core.placement import PlacementChange
 from raftlog.machine.code.sources import code_of, sources_of
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
-from tests.integration.placement.test_moves import add_tallies, increment
 from tests.support.cluster import SMALL, additions, cluster_test, current_leader, leader_of, submit
 from tests.support.placement import (
     add_placed,
+    add_tallies,
     change_placement,
     group_leader,
     group_list,
     hosts_of,
+    increment,
+    move,
     replica_counts,
+    start_move,
     wait_until_balanced,
 )
 from tests.support.polling import until
 from tests.support.tally import Tally
-
-
-async def start_move(world, group, *targets):
-    """Drain all other nodes, and wait until the targets have replicas."""
-    others = tuple(host.id for host in world.hosts if host not in targets)
-    await change_placement(world, drain=others, undrain=tuple(host.id for host in targets))
-    await until(lambda: set(targets) <= set(hosts_of(world, group)), interval=0.002)
-
-
-async def move(world, group, *targets):
-    await start_move(world, group, *targets)
-    await until(lambda: set(targets) == set(hosts_of(world, group)), interval=0.1)
 
 
 @cluster_test()

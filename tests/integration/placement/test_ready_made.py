@@ -8,7 +8,7 @@ from statemachines.held import held
 from statemachines.lock import Locks
 from statemachines.sql import Sql, Statement
 from statemachines.sql.changes import Changes
-from tests.raftlog.server.services.test_gateway import drain
+from tests.raftlog.server.services.gateways import drain
 from tests.support.cluster import client_of, cluster_test
 from tests.support.placement import add_placed
 

@@ -11,22 +11,24 @@ from raftlog.admin.members import ChangeUnknown
 from raftlog.admin.members.placement import wait_for_placement
 from raftlog.core.membership_change import Describe
 from raftlog.core.state.fence_transitions import fence_state
-from tests.integration.placement.test_moves import increment
-from tests.integration.placement.test_moves_under_faults import move
 from tests.support.cluster import additions, as_member, cluster_test, leader_of, submit
 from tests.support.placement import (
+    SECOND,
     add_placed,
+    block_replicas,
     change_placement,
     group_leader,
     group_list,
     hosts_of,
+    increment,
     members_of,
+    move,
+    nodes_of,
+    wait_for_summary,
     wait_until_balanced,
 )
 from tests.support.polling import until
 from tests.support.tally import Tally
-
-SECOND = 1_000_000
 
 
 class OutOfMemory(Tally):
@@ -48,19 +50,6 @@ class Offset(Tally):
     @command
     def add(self, name: str, amount: int) -> int:
         return amount + OUTSIDE["offset"]
-
-
-async def wait_for_summary(world, text, timeout=30):
-    def status():
-        found = leader_of(world).node.placer.status
-        return found if found and text in found.summary() else None
-
-    return await until(status, timeout, what=f"{text!r} in the placement's summary", interval=0.2)
-
-
-def nodes_of(world, group):
-    placement = group_list(world).placement_of(group)
-    return set() if placement.is_moving else {host for host in world.hosts if host.id in placement.nodes}
 
 
 async def restart_with(world, host, load):
@@ -141,17 +130,6 @@ async def test_a_faulty_replica_stays_if_no_node_can_take_it(world):
     await lose_class(world, next(host for host in world.hosts if host is not leader_of(world)), group)
     await wait_for_summary(world, "the repair is not possible, because every node has a replica already")
     assert len(nodes_of(world, group)) == 3
-
-
-def block_replicas(host):
-    """Let a node report as usual, while its new replicas hear from no leader."""
-    open_group = host.node.open_group
-
-    def open_deaf(group, machine):
-        open_group(group, machine)
-        host.node.replica(group).receive = lambda message: False
-
-    host.node.open_group = open_deaf
 
 
 @pytest.mark.medium

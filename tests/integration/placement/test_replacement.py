@@ -6,9 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.core.membership_change import AddLearner, Describe
-from tests.integration.placement.test_moves import increment
 from tests.support.cluster import as_member, cluster_test, follower_of, leader_of
-from tests.support.placement import add_placed, group_leader, group_list, members_of
+from tests.support.placement import add_placed, group_leader, group_list, increment, members_of
 from tests.support.polling import until
 from tests.support.tally import Tally
 

@@ -6,19 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.admin import StatusReply
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
 from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, plan_initial_cluster
 from raftlog.core.membership_change import AddLearner
 from raftlog.storage import StorageRefused
 from raftlog.storage.directory.restored import Share
-from raftlog.testing.network import NetworkConditions
 from raftlog.util.failpoints import FailpointCrash
-from tests.integration.placement.test_moves import increment
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, restored
 from tests.support.cluster import (
-    Host,
-    SimulatedCluster,
     as_member,
     run_cluster,
     wait_for_leader,
@@ -28,6 +22,7 @@ from tests.support.placement import (
     change_placement,
     group_list,
     hosts_of,
+    increment,
     join,
     members_of,
     wait_until_balanced,
@@ -57,22 +52,6 @@ def backup(tmp_path_factory):
 
     run_cluster(scenario, nodes=4)
     return file
-
-
-async def restored(file, nodes, *, in_shares=False, seed=1, machine=Tally):
-    """Return a cluster with restored disks and a spare host, before its initialisation."""
-    contents = check_backup(file)
-    world = SimulatedCluster(
-        seed, machine=machine, weather=NetworkConditions(), cluster=contents.header.cluster + 1
-    )
-    world.hosts = [Host(world, 10 * world.cluster + number) for number in range(nodes + 1)]
-    world.founders = world.hosts[:nodes]
-    shares = [Share.of(host.id, nodes) for host in world.founders if in_shares]
-    identities = await restore(
-        file, contents, [host.disk for host in world.founders], clock=world.clock, shares=shares
-    )
-    assert [Share.of(identity.node, nodes) for identity in identities if in_shares] == shares
-    return world
 
 
 @pytest.mark.medium

@@ -16,7 +16,7 @@ from raftlog.server.services.unary import CallRefused
 from statemachines.kv import Changed, KeyValue
 from statemachines.kv.http import _watch_events
 from statemachines.kv.live_copy import LiveCopy
-from tests.integration.placement.test_client import IN_SHARD, Added, Carts
+from tests.integration.placement.carts import IN_SHARD, Added, Carts
 from tests.support.cluster import SMALL, as_member, client_of, cluster_test
 from tests.support.placement import add_placed, group_leader, hosts_of
 from tests.support.polling import until

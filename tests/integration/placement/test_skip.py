@@ -4,9 +4,15 @@ import pytest
 
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.entry import CommandId
-from tests.integration.placement.test_moves import increment
 from tests.support.cluster import cluster_test
-from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
+from tests.support.placement import (
+    add_placed,
+    change_placement,
+    group_leader,
+    hosts_of,
+    increment,
+    wait_until_balanced,
+)
 from tests.support.tally import Tally
 
 

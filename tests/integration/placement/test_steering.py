@@ -9,14 +9,17 @@ from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.members.placement import change_placement as request_change
 from raftlog.core.placement import PlacementChange
 from raftlog.core.versions import STEERS_MOVES
-from tests.integration.placement.test_repairs import SECOND, block_replicas, nodes_of, wait_for_summary
 from tests.support.cluster import cluster_test, leader_of
 from tests.support.placement import (
+    SECOND,
     add_placed,
+    block_replicas,
     group_list,
     hosts_of,
     members_of,
+    nodes_of,
     replica_counts,
+    wait_for_summary,
     wait_until_balanced,
 )
 from tests.support.polling import until

@@ -8,11 +8,9 @@ import pytest
 
 from raftlog import check_upgrade
 from raftlog.testing.loop import run
-from tests.integration.placement.test_moves import increment
-from tests.integration.placement.test_restore import restored
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, restored
 from tests.support.cluster import run_cluster
-from tests.support.placement import add_placed, hosts_of, wait_until_balanced
+from tests.support.placement import add_placed, hosts_of, increment, wait_until_balanced
 from tests.support.processes import raftlog
 from tests.support.tally import Tally
 

@@ -20,7 +20,7 @@ from raftlog.transport.client.link import LinkBroken, Purpose
 from statemachines.kv import Changed, KeyValue
 from statemachines.kv.live_copy import LiveCopy
 from statemachines.kv.watch import Watch
-from tests.integration.placement.test_client import IN_SHARD
+from tests.integration.placement.carts import IN_SHARD
 from tests.support.cluster import client_of, cluster_test, run_cluster
 from tests.support.placement import add_placed, change_placement, group_leader
 from tests.support.polling import until

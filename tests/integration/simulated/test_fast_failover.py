@@ -6,8 +6,7 @@ import pytest
 
 from raftlog import Level
 from raftlog.core.versions import FAILS_OVER_FAST
-from tests.integration.groups.machines import leader_in
-from tests.integration.groups.test_idle import with_idle_groups
+from tests.integration.groups.machines import leader_in, with_idle_groups
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of, node_of, read, run_cluster
 from tests.support.polling import until
 from tests.support.tally import Tally

@@ -4,7 +4,7 @@ import asyncio
 
 from raftlog import Level, encode_call
 from raftlog.core.ids import META_GROUP
-from tests.integration.simulated.test_session_expiry import TTL, open_session, session_table
+from tests.integration.simulated.support import TTL, open_session, session_table
 from tests.raftlog.machine.timer_machines import Alarms
 from tests.support.cluster import (
     SimulatedCluster,

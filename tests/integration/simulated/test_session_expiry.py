@@ -4,48 +4,25 @@ import asyncio
 
 import pytest
 
-from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
-from raftlog.machine.state_machine import SESSIONS
 from raftlog.node.membership.leadership_transfer import NewLeader
+from tests.integration.simulated.support import TTL, open_session, session_call, session_table
 from tests.support.cluster import (
     Host,
     SimulatedCluster,
     cluster_test,
     node_of,
     submit,
-    value,
     wait_for_leader,
 )
-
-TTL = 5
-"""Seconds."""
-
-
-def session_table(host: Host) -> Sessions:
-    """The session table of a node."""
-    return node_of(host)._replicas[META_GROUP].applier.sessions
 
 
 def log_time(host: Host) -> Micros:
     """The time of the last entry that a node has applied."""
     return node_of(host)._replicas[META_GROUP].applier.log_time
-
-
-def session_call(body: bytes) -> Command:
-    """A call of the session table."""
-    return Command(0, 0, 0, SESSIONS, 1, body)
-
-
-async def open_session(host: Host) -> int:
-    """Open a session whose client never calls again."""
-    [result] = await submit(
-        node_of(host), [session_call(encode_call(Sessions.open, False, TTL * 1_000))]
-    ).wait()
-    return value(result)
 
 
 def last_indexes(world: SimulatedCluster) -> set[int]:

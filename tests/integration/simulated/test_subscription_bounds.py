@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import NOW, CallFailed, Level
 from tests.integration.groups.machines import Notes, Written, add_machine, remove_machine
-from tests.integration.simulated.test_subscriptions import Said, next_words, say, scenario_test, words
+from tests.integration.simulated.support import Said, next_words, say, scenario_test, words
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 
 

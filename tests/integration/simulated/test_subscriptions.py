@@ -1,7 +1,7 @@
 """Subscribers get every event of the log once and in order, while nodes and connections fail."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from itertools import chain
 from random import Random
@@ -12,80 +12,23 @@ import pytest
 from raftlog.client import Client, Compacted, Subscription, SubscriptionRefused
 from raftlog.client.subscription import Batch
 from raftlog.core.ids import META_GROUP, ClusterId
-from raftlog.machine.event import BEGINNING, Event, Position
-from raftlog.machine.method import command, query
-from raftlog.machine.state_machine import Context
-from raftlog.machine.typed_machine import Machine
-from raftlog.node.snapshots.retention import Retention
+from raftlog.machine.event import BEGINNING, Position
 from raftlog.testing.offload import InlineRunner
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import BadFrame, decode_events
 from statemachines.counter import Counter
+from tests.integration.simulated.support import (
+    Hushed,
+    Said,
+    Speaker,
+    next_words,
+    run_scenario,
+    say,
+    scenario_test,
+    words,
+)
 from tests.support import cluster
 from tests.support.cluster import SimulatedCluster, client_of
-from tests.support.scenarios import simulated
-
-SMALL = Retention(entries=50, keep_entries=20, event_bytes=64 << 10)
-
-
-class Said(Event):
-    word: str
-
-
-class Hushed(Event):
-    word: str
-
-
-class Speaker(Machine, emits=[Said, Hushed]):
-    """Says words, each several times over, and remembers how many."""
-
-    words: int = 0
-
-    @command
-    def say(self, context: Context, word: str, times: int = 1) -> int:
-        self.words += times
-        for _ in range(times):
-            context.emit(Said(word), word)
-        return self.words
-
-    @command
-    def hush(self, context: Context, word: str) -> None:
-        context.emit(Hushed(word), word)
-
-    @query
-    def count(self) -> int:
-        return self.words
-
-
-Scenario = Callable[[SimulatedCluster, Client], Awaitable[None]]
-
-
-def run_scenario(scenario: Scenario, *, seed: int) -> None:
-    """Run a scenario with one client."""
-
-    async def with_client(world: SimulatedCluster) -> None:
-        async with client_of(world, "c1", deadline=10.0) as client:
-            await scenario(world, client)
-
-    cluster.run_cluster(with_client, seed=seed, machine=Speaker, retention=SMALL)
-
-
-scenario_test = simulated(run_scenario, provided=2)
-
-
-async def say(client: Client, first: int, last: int) -> None:
-    for number in range(first, last + 1):
-        await client.call(Speaker.say, f"w{number}")
-
-
-async def next_words(subscription: Subscription[Said], count: int) -> list[str]:
-    """The words that come next."""
-    async with asyncio.timeout(60):
-        return [(await anext(subscription)).word for _ in range(count)]
-
-
-def words(first: int, last: int) -> list[str]:
-    return [f"w{number}" for number in range(first, last + 1)]
 
 
 @scenario_test(seed=1)

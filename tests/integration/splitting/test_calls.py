@@ -25,7 +25,7 @@ from raftlog.machine.state_machine import MACHINE
 from raftlog.node.group_manager import GroupManager
 from raftlog.transport.client.frames import Routing
 from statemachines.kv import KeyValue
-from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.raftlog.server.services.gateways import own_node_at
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 from tests.support.placement import add_placed, begin_split, group_leader, group_list, split_machine
 from tests.support.polling import until

@@ -17,10 +17,10 @@ from raftlog.server.startup_progress import StartupProgress
 from raftlog.server.upgrade_check import UpgradeChecks
 from raftlog.storage.result_log import GroupRecords, Header
 from raftlog.upgrade.source_store import SourceStore
-from tests.integration.splitting.test_tools import operator_of
 from tests.support.cluster import cluster_test, follower_of, run_cluster
 from tests.support.placement import group_list, hosts_of
 from tests.support.polling import until
+from tests.support.splitting import operator_of
 
 pytestmark = pytest.mark.medium
 

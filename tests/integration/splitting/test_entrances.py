@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from io import BytesIO
 from itertools import count
 
@@ -13,7 +13,6 @@ from raftlog import BlockingClient, CallError, Client
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import PlacementChange
 from raftlog.core.settings import Settings
-from raftlog.core.split import running_split
 from raftlog.pb import client_pb2 as pb
 from raftlog.server import Server
 from raftlog.server.front_end.own_node import OwnNode
@@ -23,8 +22,8 @@ from statemachines.kv.cli.export_file import Record
 from statemachines.kv.cli.transfer import Import, StoreExport
 from statemachines.sql import Sql
 from statemachines.topics import Topics
-from tests.integration.placement.test_any_node import at_leader, move_all, post
-from tests.raftlog.server.front_end.test_port import port_of
+from tests.integration.placement.real_nodes import at_leader, move_all, post, split
+from tests.raftlog.server.front_end.support import port_of
 from tests.support.polling import until
 from tests.support.servers import CLUSTER, HERE, options
 
@@ -46,21 +45,6 @@ async def two_nodes(directory, **shared):
             await server.initialise(CLUSTER, Membership.of_voters(members))
         await until(lambda: not any(s.node.status().membership.versions.why_no_splits() for s in servers))
         yield entry, holder, http
-
-
-async def split(servers, name, shards):
-    async def begin():
-        for server in servers:
-            if server.node.replica(0).raft.leads:
-                with suppress(CallError):
-                    return await server.node.splits.begin(name, shards, replicas=1)
-        return None
-
-    def has_finished(listed):
-        return listed.splits and listed.splits[-1].shards == shards and not running_split(listed.splits, name)
-
-    await until(begin, 60, interval=0.05)
-    await until(lambda: all(has_finished(server.node.machines.listed) for server in servers), 120)
 
 
 async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_split_twice(tmp_path):

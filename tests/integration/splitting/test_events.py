@@ -29,11 +29,9 @@ from statemachines.kv.watch import Watch, watch_since
 from statemachines.topics import Topics
 from statemachines.topics.link_state import EventsLink
 from statemachines.topics.links.runner import LinkRunner
-from tests.integration.placement.test_any_node import at_leader, next_event, two_nodes
-from tests.integration.splitting.test_entrances import split
-from tests.integration.splitting.test_groups import seals_of, without_builders
-from tests.raftlog.server.access.test_access_control import http_of
-from tests.raftlog.server.services.test_gateway import keys_in, own_node_at
+from tests.integration.placement.real_nodes import at_leader, next_event, split, two_nodes
+from tests.raftlog.server.access.support import http_of
+from tests.raftlog.server.services.gateways import keys_in, own_node_at
 from tests.support.cluster import client_of, cluster_test, leader_of
 from tests.support.placement import (
     add_placed,
@@ -46,6 +44,7 @@ from tests.support.placement import (
     wait_until_balanced,
 )
 from tests.support.polling import until
+from tests.support.splitting import seals_of, without_builders
 
 pytestmark = pytest.mark.medium
 

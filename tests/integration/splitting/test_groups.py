@@ -6,7 +6,7 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from raftlog import Context, Machine, command, query, shard_of_key
+from raftlog import Machine, command
 from raftlog.core.entry import Command
 from raftlog.core.split import KEEP_PARENTS, running_split
 from raftlog.machine.builtin.groups import MachineNotChanged
@@ -16,7 +16,6 @@ from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.splitting import steps
-from raftlog.node.splitting.builder import ChildBuilder
 from tests.support.cluster import client_of, cluster_test, leader_of, submit
 from tests.support.placement import (
     add_attached,
@@ -31,63 +30,9 @@ from tests.support.placement import (
     wait_until_balanced,
 )
 from tests.support.polling import until
+from tests.support.splitting import USERS, Visits, seals_of, visit, wait_for_states, without_builders
 
 pytestmark = pytest.mark.medium
-
-USERS = [f"user{number}" for number in range(40)]
-
-
-class Visits(Machine):
-    counts: dict[str, int]
-
-    def __init__(self) -> None:
-        self.counts = {}
-
-    @command(shard_by="user")
-    def add(self, user: str) -> int:
-        self.counts[user] = self.counts.get(user, 0) + 1
-        return self.counts[user]
-
-    @command(shard_by="user")
-    def add_later(self, context: Context, user: str, delay: int) -> None:
-        context.call_after(delay, self.add, user)
-
-    @command(shard_by="user")
-    def forget(self, user: str) -> None:
-        del self.counts[user]
-
-    @query(shard_by="user")
-    def count(self, user: str) -> int:
-        return self.counts.get(user, 0)
-
-    def keep_keys(self, owns) -> None:
-        if "{ada}/stuck" in self.counts or "{bob}/stuck" in self.counts:
-            raise ValueError("this state does not divide")
-        self.counts = {user: count for user, count in self.counts.items() if owns(user)}
-
-
-async def visit(world, method=Visits.add, *arguments, users=USERS):
-    async with client_of(world, "c") as client:
-        return await asyncio.gather(*(client.call(method, user, *arguments) for user in users))
-
-
-async def wait_for_states(world, groups, count):
-    """Wait until three replicas of each shard have exactly the shard's users, each with this count."""
-
-    def states(group):
-        return [host.node.replica(group).applier.machine.counts for host in hosts_of(world, group)]
-
-    for shard, group in enumerate(groups):
-        own = {user: count for user in USERS if shard_of_key(user, len(groups)) == shard}
-        await until(lambda group=group, own=own: states(group) == [own] * 3, 60, interval=0.1)
-
-
-def seals_of(world, group):
-    return [host.node.replica(group).applier.seal for host in hosts_of(world, group)]
-
-
-def without_builders():
-    return patch.object(ChildBuilder, "run", lambda builder: asyncio.sleep(0))
 
 
 @cluster_test(machine=Visits, nodes=4)

@@ -6,10 +6,10 @@ from itertools import count
 import pytest
 
 from raftlog import Context, Event, command, handler
-from tests.integration.splitting.test_groups import Visits
 from tests.support.cluster import client_of, cluster_test
 from tests.support.placement import add_placed, begin_split, group_list
 from tests.support.polling import until
+from tests.support.splitting import Visits
 
 pytestmark = pytest.mark.medium
 

@@ -12,8 +12,6 @@ from raftlog.admin.splits import plan_split
 from raftlog.admin.values import DividedParent
 from raftlog.machine.naming import spec_of_class
 from raftlog.node.splitting.builder import ChildBuilder
-from tests.integration.splitting.test_groups import USERS, Visits, seals_of, visit
-from tests.integration.splitting.test_restore import finish_split, split_half
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import cluster_test, leader_of, run_cluster
 from tests.support.placement import (
@@ -28,6 +26,7 @@ from tests.support.placement import (
 )
 from tests.support.polling import until
 from tests.support.processes import raftlog
+from tests.support.splitting import USERS, Visits, finish_split, seals_of, split_half, visit
 
 pytestmark = pytest.mark.medium
 

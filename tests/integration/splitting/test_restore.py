@@ -8,91 +8,33 @@ import pytest
 from raftlog.admin.backup.format import BackupRefused
 from raftlog.admin.backup.online import BackupOptions
 from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
 from raftlog.admin.backup.salvage import CannotSalvage, salvage
 from raftlog.archive.resharding import multiply_shards
-from raftlog.core.split import replacing_split
 from raftlog.machine.naming import spec_of_class
-from raftlog.testing.loop import run
-from raftlog.testing.network import NetworkConditions
 from raftlog.util.clock import SystemClock
-from tests.integration.splitting.test_groups import USERS, Visits, seals_of, visit, without_builders
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
-from tests.raftlog.admin.backup.test_salvage import offline_node_of
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
 from tests.support.cluster import (
-    Host,
-    SimulatedCluster,
     cluster_test,
     leader_of,
     run_cluster,
-    wait_for_leader,
 )
 from tests.support.placement import add_placed, begin_split, group_list, hosts_of, split_machine
 from tests.support.polling import until
 from tests.support.processes import raftlog
+from tests.support.splitting import (
+    STUCK,
+    Visits,
+    copy_directory,
+    finish_split,
+    restored_counts,
+    seals_of,
+    split_half,
+    visit,
+    without_builders,
+)
 from tests.support.tally import Tally
 
 pytestmark = pytest.mark.medium
-
-STUCK = ["{bob}/stuck"]
-"""A key that keeps the second of two parents from being divided."""
-
-
-def restored_counts(file):
-    """Restore a backup, and let any split end. Return the number of groups of `Visits`, and the users' counts."""
-    contents = check_backup(file)
-    for state in contents.groups:
-        assert state.seal or not replacing_split(contents.listed.splits, state.group)
-
-    async def main():
-        first = Visits if contents.groups[0].machine == Visits.name else Tally
-        world = SimulatedCluster(
-            1, machine=first, weather=NetworkConditions(), cluster=contents.header.cluster + 1
-        )
-        world.hosts = world.founders = [Host(world, 10 * world.cluster)]
-        await restore(file, contents, [world.hosts[0].disk], clock=world.clock)
-        await world.start()
-        await wait_for_leader(world)
-        await asyncio.sleep(2)
-        await visit(world, users=STUCK)
-        await visit(world, Visits.forget, users=STUCK)
-        await until(lambda: not group_list(world).is_splitting, 120, interval=0.2)
-        counts = {count - 1 for count in await visit(world)}
-        await asyncio.sleep(1)
-        node = world.hosts[0].node
-        states = [node.replica(group).applier.machine for group in node.groups()]
-        assert sorted(
-            user for state in states if isinstance(state, Visits) for user in state.counts
-        ) == sorted(USERS)
-        shards = len(group_list(world).groups_of("visits"))
-        await world.stop()
-        return shards, counts
-
-    return run(main(), seed=1)
-
-
-async def split_half(world):
-    """Split the first of two shards, and leave the split waiting for the second."""
-    await visit(world, users=STUCK)
-    await begin_split(world, "visits", 4, keep_parents=10_000_000)
-    await until(lambda: "does not divide" in group_list(world).splits[0].problem, 60, interval=0.1)
-    assert not leader_of(world).node.machines.directory.splits[0].problem  # any client may read the directory
-
-
-async def finish_split(world):
-    await visit(world, Visits.forget, users=STUCK)
-    await split_machine(world, "visits", 4)
-    await until(lambda: all(seal.is_released for seal in seals_of(world, 2)))
-
-
-async def copy_directory(host, folder):
-    await asyncio.sleep(0.3)
-    await host.stop()
-    folder.mkdir()
-    for file in await host.disk.names():
-        (folder / file).write_bytes(await host.disk.read(file, 0, await host.disk.size(file)))
-    await host.start()
-    await asyncio.sleep(3)
 
 
 def salvaged(directory, first=Tally, **options):

@@ -19,13 +19,12 @@ from raftlog.machine.saving import database_file
 from raftlog.node.splitting import state_copier
 from raftlog.testing.server import SimPorts
 from raftlog.util.fork_safety import fork_without_clients
-from tests.integration.splitting.test_tools import operator_of
-from tests.integration.splitting.test_trials import findings, warnings_of
 from tests.support.cluster import client_of, cluster_test, leader_of
 from tests.support.placement import begin_split, group_list
 from tests.support.polling import until
 from tests.support.split_bank import HERE, THERE, USERS, Bank
 from tests.support.split_shop import Shop
+from tests.support.splitting import findings, operator_of, warnings_of
 
 pytestmark = pytest.mark.medium
 

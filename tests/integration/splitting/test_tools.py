@@ -22,16 +22,11 @@ from raftlog.core.placement import PlacementChange
 from raftlog.machine.naming import MachineFlag, spec_of_class
 from raftlog.server import BadOptions, ServeOptions
 from statemachines.lock import Locks
-from tests.integration.splitting.test_groups import Visits, visit, wait_for_states, without_builders
 from tests.support import cluster
 from tests.support.cluster import cluster_test, leader_of
-from tests.support.placement import group_list, hosts_of, members_of
+from tests.support.placement import group_list, hosts_of
 from tests.support.polling import until
-
-
-async def operator_of(world):
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
-    return members_of(world)
+from tests.support.splitting import Visits, operator_of, visit, wait_for_states, without_builders
 
 
 @pytest.mark.medium

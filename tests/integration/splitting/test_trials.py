@@ -11,29 +11,20 @@ import pytest
 from raftlog import ByKey, Context, LeadershipLost, Machine, Ok, command, shard_of_key
 from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
-from raftlog.admin.status import cluster_problem, cluster_warnings, settled_status
+from raftlog.admin.status import cluster_problem, settled_status
 from raftlog.core.versions import LEVEL
 from raftlog.server.splitting import replica_trial, trials
 from raftlog.util.process_limits import MemoryUse
 from statemachines.kv import KeyValue, Put
-from tests.integration.splitting.test_tools import operator_of
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 from tests.support.placement import group_list
 from tests.support.polling import until
 from tests.support.processes import raftlog
 from tests.support.servers import member_of_all
 from tests.support.split_bank import HERE, THERE, USERS, Bank
+from tests.support.splitting import findings, operator_of, warnings_of
 
 pytestmark = pytest.mark.medium
-
-
-async def findings(members, name="bank", shards=2):
-    usage = (await plan_split(members, name, shards)).usage
-    return {(finding.subject, finding.kind): finding.count for finding in usage.findings}
-
-
-async def warnings_of(members):
-    return "\n".join(cluster_warnings(await members.operator.statuses(members.known)))
 
 
 @cluster_test(machine=Bank, nodes=3)

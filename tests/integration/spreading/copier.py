@@ -14,8 +14,8 @@ from statemachines.topics.spread.courier import Courier
 from statemachines.topics.spread.leadership import RecordLeadership
 from statemachines.topics.transactions import Claim
 from tests.integration.groups.machines import add_machine
-from tests.integration.placement.test_restore import restored
-from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.raftlog.admin.backup.sim_nodes import restored
+from tests.raftlog.server.services.gateways import own_node_at
 from tests.statemachines.topics.record_batches import batch
 from tests.support.cluster import wait_for_leader
 from tests.support.placement import add_attached

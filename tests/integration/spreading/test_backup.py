@@ -12,12 +12,11 @@ from raftlog.testing.loop import run
 from raftlog.util.clock import SystemClock
 from statemachines.topics import Topics
 from statemachines.topics.record_group import RecordGroup
-from tests.integration.splitting.test_restore import copy_directory
 from tests.integration.spreading.copier import copied_in, running, spread_topics
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
-from tests.raftlog.admin.backup.test_salvage import offline_node_of
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
 from tests.support.cluster import cluster_test, run_cluster
 from tests.support.placement import hosts_of
+from tests.support.splitting import copy_directory
 from tests.support.tally import Tally
 
 pytestmark = pytest.mark.medium

@@ -17,7 +17,7 @@ from jepsen_like.sim.plan import FIRST_RESERVED_SEED, decode, encode
 from jepsen_like.sim.swarm import draw
 from jepsen_like.util.exit_codes import Exit
 from tests.jepsen_like.sim.campaign import fake_simulator
-from tests.jepsen_like.sim.test_shrinker import FAILING
+from tests.jepsen_like.sim.campaign.fake_simulator import failing_seeds
 
 SEEDS = ["--first-seed", "1", "--seeds", "10"]
 
@@ -72,7 +72,14 @@ def test_the_line_in_a_trace_replays_the_run(tmp_path: Path, capfd: pytest.Captu
     )
     found = re.search(r"-m jepsen_like (replay 7 .*)", first)
     assert invoke(capfd, *found[1].split(), "--trace")[1] == first
-    invoke(capfd, "shrink", str(FAILING[0]), *simulator_option("needs_two_faults"), "--out", str(tmp_path))
+    invoke(
+        capfd,
+        "shrink",
+        str(failing_seeds(1)[0]),
+        *simulator_option("needs_two_faults"),
+        "--out",
+        str(tmp_path),
+    )
     (text,) = (path.read_text() for path in tmp_path.glob("*.txt"))
     found = re.search(r"-m jepsen_like (replay --plan .*)", text)
     assert invoke(capfd, *found[1].split())[0] == Exit.FAILED
@@ -203,7 +210,7 @@ def test_a_ledger_is_continued_only_with_resume(tmp_path: Path, capfd: pytest.Ca
 def test_shrinking_leaves_a_plan_a_trace_and_a_timeline(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    seed, out = str(FAILING[0]), tmp_path / "shrunk"
+    seed, out = str(failing_seeds(1)[0]), tmp_path / "shrunk"
     code, printed = invoke(capfd, "shrink", seed, *simulator_option("needs_two_faults"), "--out", str(out))
     assert code == Exit.CLEAN
     assert "now 2 faults, 3 nodes, 2 clients" in printed
@@ -228,7 +235,7 @@ def test_there_is_nothing_to_shrink_in_a_run_that_passes(capfd: pytest.CaptureFi
 
 def test_a_plan_of_a_file_may_be_edited(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     plan = tmp_path / "plan.json"
-    plan.write_bytes(encode(draw(FAILING[0], "core")).replace(b'"clients": ', b'"clients": 1'))
+    plan.write_bytes(encode(draw(failing_seeds(1)[0], "core")).replace(b'"clients": ', b'"clients": 1'))
     assert invoke(capfd, "replay", "--plan", str(plan), *simulator_option("run"))[0] == Exit.CLEAN
     plan.write_bytes(b'{"seed": "x"}')
     assert cli.run(["replay", "--plan", str(plan)]) == Exit.USAGE

@@ -16,12 +16,12 @@ from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
 from raftlog.server import BadMachine
 from statemachines.kv import KeyValue
+from tests.docs.pages import BLOCK
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.raftlog.checks.careless import Unannotated
 from tests.support import ROOT
 
 PAGE = (ROOT / "docs" / "raft-cluster.md").read_text(encoding="utf-8")
-BLOCK = re.compile(r"^```python\n# (\S+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 FAILS = """
 import pytest

@@ -11,7 +11,7 @@ from jepsen_like.sim.plan import Plan, Tier, decode, encode
 from jepsen_like.sim.shrinker import NothingToShrink, Reduction, Shrinker
 from jepsen_like.sim.swarm import draw
 from jepsen_like.sim.verdict import Run
-from tests.jepsen_like.sim.campaign.fake_simulator import needs_two_faults, passed
+from tests.jepsen_like.sim.campaign.fake_simulator import failing_seeds, needs_two_faults, passed
 
 REDUCTIONS: tuple[Reduction, ...] = (
     reductions.shorter_runs,
@@ -23,7 +23,8 @@ REDUCTIONS: tuple[Reduction, ...] = (
     reductions.milder_faults,
 )
 
-FAILING = [seed for seed in range(1, 400) if needs_two_faults(draw(seed, "core")).outcome == "failed"][:5]
+
+FAILING = failing_seeds(5)
 PASSING = next(seed for seed in range(1, 400) if seed not in FAILING)
 
 

@@ -9,7 +9,7 @@ from raftlog.admin.status import cluster_problem, cluster_warnings
 from raftlog.cli.commands.status import as_document
 from raftlog.pb.admin_pb2 import CodeStatus
 from raftlog.util.timestamps import time_text
-from tests.raftlog.admin.test_redundancy import answers_of
+from tests.raftlog.admin.statuses import answers_of
 
 OLD, NEW = "shop:Shop (0a)", "shop:Shop (0b)"
 

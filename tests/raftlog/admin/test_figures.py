@@ -7,7 +7,7 @@ from raftlog.admin.values import SplitStatus
 from raftlog.cli.commands.status import as_document
 from raftlog.server.http.metrics import ServerMetrics, families
 from raftlog.server.status import status_reply
-from tests.raftlog.server.test_status import NODE
+from tests.raftlog.server.sample_status import NODE
 
 STATUS = replace(
     NODE,

@@ -12,7 +12,7 @@ from raftlog.archive.moments import Moment
 from raftlog.archive.reading.inspection import find_problems
 from raftlog.archive.writing.archiver import run_archiver
 from raftlog.archive.writing.context import ArchiverOptions
-from tests.support.cluster import SimulatedCluster, add
+from tests.support.cluster import SimulatedCluster, add, leader_of
 from tests.support.tally import Tally
 
 SECOND = 1_000_000
@@ -99,3 +99,11 @@ def counted(archive: Archive, moment: Moment | str) -> int:
 
 def damage_in(place: Path, **options) -> list[str]:
     return list(find_problems(Archive(place, on_note=lambda text: None, **options).history))
+
+
+async def run_once(world, place):
+    return await Archiver(world, place, once=True).start().task
+
+
+def gaps(world):
+    return [gap for archive in leader_of(world).archives.statuses() for gap in archive.gaps]

@@ -12,11 +12,8 @@ from raftlog.admin.members.commands import remove
 from raftlog.admin.members.placement import drain, wait_for_placement
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import cluster_problem, cluster_statuses
-from tests.integration.splitting.test_groups import Visits, visit
-from tests.integration.splitting.test_restore import restored_counts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
-from tests.raftlog.archive.sim_archivers import archiving
-from tests.raftlog.archive.writing.test_archiver_placement import gaps, run_once
+from tests.raftlog.archive.sim_archivers import archiving, gaps, run_once
 from tests.support.cluster import run_cluster
 from tests.support.placement import (
     add_placed,
@@ -29,6 +26,7 @@ from tests.support.placement import (
     wait_until_balanced,
 )
 from tests.support.polling import until
+from tests.support.splitting import Visits, restored_counts, visit
 
 pytestmark = pytest.mark.medium
 

@@ -14,10 +14,7 @@ from raftlog.archive.moments import Moment
 from raftlog.archive.writing.retention import KeepRule, forget_in
 from raftlog.machine.naming import spec_of_class
 from raftlog.node.snapshots.retention import Retention
-from tests.integration.splitting.test_groups import USERS, Visits, seals_of, visit, without_builders
-from tests.integration.splitting.test_restore import finish_split, restored_counts, split_half
-from tests.raftlog.archive.sim_archivers import Archiver, archiving, damage_in, now
-from tests.raftlog.archive.writing.test_archiver_placement import gaps, run_once
+from tests.raftlog.archive.sim_archivers import Archiver, archiving, damage_in, gaps, now, run_once
 from tests.support.cluster import cluster_test, leader_of, run_cluster
 from tests.support.placement import (
     add_placed,
@@ -30,6 +27,16 @@ from tests.support.placement import (
     wait_until_balanced,
 )
 from tests.support.polling import until
+from tests.support.splitting import (
+    USERS,
+    Visits,
+    finish_split,
+    restored_counts,
+    seals_of,
+    split_half,
+    visit,
+    without_builders,
+)
 
 pytestmark = pytest.mark.medium
 

@@ -15,8 +15,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
 from raftlog.util.clock import SystemClock
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, names_in
-from tests.raftlog.admin.backup.test_salvage import offline_node_of
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, names_in, offline_node_of
 from tests.raftlog.archive.sim_archivers import SECOND, archiving
 from tests.raftlog.archive.tickets import AtomicTickets, NoName, TabledTickets
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401

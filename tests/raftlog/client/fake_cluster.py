@@ -361,3 +361,8 @@ client_test = simulated(run_scenario, provided=2)
 def now() -> float:
     """Virtual seconds."""
     return asyncio.get_running_loop().time()
+
+
+def user_commands(batches: Sequence[Sequence[Command]]) -> list[list[Command]]:
+    """The batches without the session table's own commands."""
+    return [kept for batch in batches if (kept := [command for command in batch if command.machine])]

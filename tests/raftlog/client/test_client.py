@@ -21,8 +21,8 @@ from tests.raftlog.client.fake_cluster import (
     now,
     refuse,
     run_scenario,
+    user_commands,
 )
-from tests.raftlog.client.test_methods import user_commands
 
 # Sessions and lost answers.
 

@@ -15,13 +15,15 @@ from raftlog.core.entry import Command
 from raftlog.machine.call_errors import MachineFault
 from raftlog.testing.loop import run as run_in_virtual_time
 from statemachines.counter import Counter
-from tests.raftlog.client.fake_cluster import Done, FakeCluster, Register, Taken, client_test, run_scenario
-
-
-def user_commands(batches: Sequence[Sequence[Command]]) -> list[list[Command]]:
-    """The batches without the session table's own commands."""
-    return [kept for batch in batches if (kept := [command for command in batch if command.machine])]
-
+from tests.raftlog.client.fake_cluster import (
+    Done,
+    FakeCluster,
+    Register,
+    Taken,
+    client_test,
+    run_scenario,
+    user_commands,
+)
 
 # Addresses.
 

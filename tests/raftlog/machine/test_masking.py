@@ -13,7 +13,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.masking import MASK, masked_call, masked_value
 from raftlog.machine.taking_over.takeover import StateLost
 from raftlog.server.console.log_entries import entry_rows
-from tests.raftlog.machine.taking_over.test_takeover import deployed, shop, take_over
+from tests.raftlog.machine.taking_over.support import deployed, shop, take_over
 from tests.support.logs import Log, sessionless
 
 SECRET = SecretStr("Zx81")

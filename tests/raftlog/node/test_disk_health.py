@@ -12,6 +12,7 @@ from raftlog.core.raft import Raft
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage import DiskError, DiskFull
+from tests.raftlog.server.failing_disks import slow_down_syncs
 from tests.support.cluster import (
     SEGMENT,
     Host,
@@ -262,11 +263,6 @@ async def test_an_old_snapshot_is_no_success_while_the_log_has_no_space(world: S
             await snapshot_twice()
     await wait_for_equal_states(world)
     await snapshot_twice()
-
-
-def slow_down_syncs(host: Host, seconds: float) -> None:
-    """From now on each sync of this disk takes so long."""
-    host.disk._latency = lambda operation, size: seconds if operation == "sync" else 0.0
 
 
 async def write_for(world: SimulatedCluster, seconds: float) -> int:

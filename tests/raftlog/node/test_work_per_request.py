@@ -19,7 +19,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.node import Node
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.transport import SimTransport
-from tests.raftlog.node.test_disk_health import slow_down_syncs
+from tests.raftlog.server.failing_disks import slow_down_syncs
 from tests.support.cluster import SimulatedCluster, add, cluster_test, leader_of, node_of, read, run_cluster
 from tests.support.tally import Tally
 

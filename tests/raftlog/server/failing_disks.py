@@ -1,10 +1,11 @@
-"""Disks for servers under test: one whose syncs fail on demand, and one that never finishes reading the log."""
+"""Disks for servers under test, whose syncs are slow or fail on demand, or that never finish reading the log."""
 
 import asyncio
 from collections.abc import Sequence
 
 from raftlog.storage import DiskError, LocalDisk
 from raftlog.storage.segments.format import SEGMENT_SIZE
+from tests.support.cluster import Host
 
 
 class FailingDisk(LocalDisk):
@@ -24,3 +25,8 @@ class UnreadableDisk(LocalDisk):
         while length > SEGMENT_SIZE // 2 and (self.directory / "wait").exists():  # noqa: ASYNC110 - no event tells
             await asyncio.sleep(0.01)
         return await super().read(name, offset, length)
+
+
+def slow_down_syncs(host: Host, seconds: float) -> None:
+    """From now on each sync of this disk takes so long."""
+    host.disk._latency = lambda operation, size: seconds if operation == "sync" else 0.0

@@ -3,26 +3,15 @@
 import json
 import shutil
 import subprocess
-from urllib.error import HTTPError
-from urllib.request import Request, urlopen
+from urllib.request import urlopen
 
 import pytest
 
+from tests.raftlog.server.http.support import fetch
 from tests.support.polling import wait_until
 from tests.support.processes import initialise_cluster, raftlog, running_node
 
 pytestmark = pytest.mark.real
-
-
-def fetch(url, body=None):
-    """The status and the content of an answer."""
-    data = None if body is None else json.dumps(body).encode()
-    try:
-        with urlopen(Request(url, data=data), timeout=30) as answer:
-            return answer.status, answer.read()
-    except HTTPError as answer:
-        with answer:
-            return answer.code, answer.read()
 
 
 @pytest.mark.medium

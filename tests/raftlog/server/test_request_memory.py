@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from raftlog.transport.tls import TlsFiles
-from tests.raftlog.server.test_entrances import ALL, entrances
+from tests.raftlog.server.entrances import ALL, entrances
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -33,8 +33,8 @@ from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.peer.handshake import NO_CLUSTER
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
+from tests.raftlog.admin.backup.samples import RESTORED_1
 from tests.raftlog.server.unary_calls import call
-from tests.raftlog.storage.test_released_formats import RESTORED_1
 from tests.support.polling import until
 from tests.support.servers import CLUSTER, member, options
 

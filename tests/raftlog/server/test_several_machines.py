@@ -14,8 +14,8 @@ from statemachines.kv import KeyValue
 from statemachines.queue import Queue
 from statemachines.sql import Sql
 from tests.integration.groups.machines import Notes, Purse
-from tests.raftlog.server.front_end.test_port import Lines, exchange, port_of
-from tests.raftlog.server.http.test_calls import Shop
+from tests.raftlog.server.front_end.support import Lines, exchange, port_of
+from tests.raftlog.server.http.support import Shop
 from tests.support.polling import until
 from tests.support.servers import HERE, add_machine, member_of_all
 

@@ -1,30 +1,15 @@
 """A command that never ends: the node stays up and names it, and operators remove it from the stopped node's log."""
 
 import asyncio
-import time
 from functools import partial
 
 import pytest
 
-from raftlog import CallUnknown, Client, Machine, command
+from raftlog import CallUnknown, Client
 from raftlog.node.applying import machine_thread
+from tests.integration.groups.machines import Spinning
 from tests.support.processes import raftlog
 from tests.support.servers import member
-
-
-class Spinning(Machine):
-    total: int = 0
-
-    @command
-    def add(self) -> int:
-        self.total += 1
-        return self.total
-
-    @command
-    def spin(self) -> None:
-        self.total += 100
-        while True:
-            time.sleep(0.001)
 
 
 @pytest.mark.medium

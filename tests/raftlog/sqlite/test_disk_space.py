@@ -25,7 +25,7 @@ from raftlog.sqlite import disk_space
 from statemachines.sql import Sql, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient, connect
-from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at
+from tests.statemachines.sql.support import INSERT, PLACES, client_at
 from tests.support.cluster import cluster_test
 from tests.support.logs import Log, sessionless
 

@@ -2,7 +2,6 @@
 
 import itertools
 import sqlite3
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from types import SimpleNamespace
@@ -16,13 +15,11 @@ from raftlog.sqlite import query_watch
 from raftlog.sqlite.errors import TooMuchTemporaryData
 from statemachines.sql import Sql, Statement
 from tests.statemachines.sql.in_process_client import LocalClient, connect
+from tests.statemachines.sql.support import NUMBERS, SORT, needs_proc
 
 pytestmark = pytest.mark.medium
-needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
-NUMBERS = "with recursive n (i) as (select 1 union all select i + 1 from n limit {})"
 ENDLESS = f"{NUMBERS.format(-1)} select count(*) from n"
-SORT = f"{NUMBERS.format(2000)} select i, zeroblob(1000000 + i) from n order by -i"
 MATERIALIZE = (
     f"{NUMBERS.format(2000)}, m as materialized (select zeroblob(1000000 + i) from n) select * from m, m as o"
 )

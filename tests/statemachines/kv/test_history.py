@@ -13,7 +13,7 @@ from raftlog.machine.code.fingerprint import sources
 from statemachines import kv
 from statemachines.kv import HistoryLimits, KeyValue, NoHistory, NotKept, Put, past
 from statemachines.kv.watch import Watch
-from tests.statemachines.kv.test_transactions import Replica, random_key, random_operation
+from tests.statemachines.kv.support import Replica, random_key, random_operation
 from tests.support.cluster import client_of, cluster_test
 
 

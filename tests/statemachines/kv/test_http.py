@@ -12,8 +12,8 @@ from yarl import URL
 from raftlog import Context, Machine, MachineError, command
 from raftlog.server.http.front_end import _load
 from statemachines.kv import KeyTooLong, KeyValue
-from tests.raftlog.server.access.test_access_control import change_list, guarded, http_of
-from tests.raftlog.server.http.test_call_runner import served
+from tests.raftlog.server.access.support import change_list, guarded, http_of
+from tests.raftlog.server.http.support import served
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 

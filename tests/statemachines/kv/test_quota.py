@@ -10,7 +10,7 @@ from raftlog.server.memory_watch import memory_conditions
 from raftlog.testing.server import SimPorts
 from raftlog.util.process_limits import MemoryUse
 from statemachines.kv import DEFAULT_QUOTA, Delete, DeletePrefix, KeyValue, Put, QuotaExceeded
-from tests.statemachines.kv.test_transactions import Replica, SmallSlices, random_key, run_on_model
+from tests.statemachines.kv.support import Replica, SmallSlices, random_key, run_on_model
 from tests.support.cluster import client_of, run_cluster, wait_for_equal_states
 
 

@@ -12,13 +12,7 @@ from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.tls import TlsFiles
 from statemachines.kv import Changed, Delete, DeletePrefix, Get, IfValue, Increment, KeyValue, Put, Scan
 from statemachines.kv.live_copy import LiveCopy
-from tests.raftlog.server.access.test_access_control import (
-    change_list,
-    client_of,
-    guarded,
-    http_of,
-    write_list,
-)
+from tests.raftlog.server.access.support import change_list, client_of, guarded, http_of, write_list
 
 SHOP = ["write:kv/shop/*", "read:kv/flags/*"]
 

@@ -8,22 +8,11 @@ import pytest
 
 from raftlog import AnswerLater, BadCommand, CallError, CallFailed, CallForbidden, Level
 from raftlog.machine.call_errors import DEADLINE_PASSED
-from statemachines.sql import Sql, dbapi
+from statemachines.sql import dbapi
 from statemachines.sql.cli import Shell
 from statemachines.sql.script_runner import StatementRejected
-from tests.statemachines.sql.in_process_client import LocalClient, connect
-
-
-class ShellClient(LocalClient):
-    admit_error: CallError | None = None
-
-    def at(self, level: Level) -> "ShellClient":
-        return self
-
-    def call(self, method: Any, *args: Any) -> Any:
-        if method is Sql.admit and self.admit_error is not None:
-            raise self.admit_error
-        return super().call(method, *args)
+from tests.statemachines.sql.in_process_client import connect
+from tests.statemachines.sql.support import ShellClient
 
 
 @pytest.fixture

@@ -4,65 +4,13 @@ import sqlite3
 
 import pytest
 
-from raftlog import AnswerLater, BadCommand, LeaderView, MachineError, QueuedCommands, encode_call
+from raftlog import AnswerLater, BadCommand
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.commit_pipeline import MAX_EXECUTIONS
 from statemachines.sql.errors import NotLeading
 from tests.statemachines.sql.in_process_client import LocalClient, connect
-
-SCHEMA = """
-    create table owner (id integer primary key); insert into owner values (1);
-    create table item (
-        id integer primary key, name unique, owner default 1 references owner deferrable initially deferred
-    )
-"""
-
-
-class Leader(LocalClient):
-    """Queues commands, and returns at once. A query that has to wait calls `on_wait`, and is then repeated."""
-
-    def __init__(self, folder):
-        super().__init__(folder, replicas=1)
-        self.view = LeaderView()
-        self.machine.attach_leader_view(self.view)
-        super().call(Sql.load, SCHEMA)
-        self.log, self.errors, self.waits = [], [], 0
-        self.on_wait = self.apply
-        self.applies_at_once = False
-
-    def call(self, method, *args):
-        if not method.call.is_query and not self.applies_at_once:
-            self.view.queued.append(queued := QueuedCommands([encode_call(method, *args)]))
-            self.log.append((queued, method, args))
-            return self.view.on_change()
-        try:
-            return super().call(method, *args)
-        except AnswerLater:
-            self.waits += 1
-            self.on_wait()
-            return super().call(method, *args)
-
-    def apply(self, count=None):
-        for _, method, args in self.log[:count]:
-            try:
-                super().call(method, *args)
-            except MachineError as error:
-                self.errors.append(type(error).__name__)
-        self.lose(count)
-
-    def lose(self, count=None):
-        for queued, *_ in self.log[:count]:
-            queued.is_answered = True
-        del self.log[:count]
-        self.view.on_change()
-
-    def insert(self, name, owner=1):
-        with connect(self) as connection:
-            return connection.execute("insert into item values (null, ?, ?)", (name, owner)).lastrowid
-
-    def names(self):
-        return "".join(name for (name,) in connect(self).execute("select name from item order by id"))
+from tests.statemachines.sql.support import SCHEMA, Leader
 
 
 @pytest.fixture(params=["file", "memory"])

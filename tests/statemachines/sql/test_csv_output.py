@@ -10,7 +10,7 @@ import pytest
 
 from raftlog import Level
 from statemachines.sql.cli import Shell
-from tests.statemachines.sql.test_cli import ShellClient
+from tests.statemachines.sql.support import ShellClient
 from tests.support.processes import raftlog
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from statemachines.sql import Blob, Rows, Statement
 from statemachines.sql.rqlite import BadRequest, _leader_url, _script, as_result, read_statements
-from tests.raftlog.server.test_http_app import fetch
+from tests.raftlog.server.http.support import fetch
 from tests.support.processes import initialise_cluster, running_node
 
 

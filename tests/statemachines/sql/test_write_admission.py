@@ -2,53 +2,15 @@
 
 import asyncio
 import sqlite3
-from contextlib import asynccontextmanager
-from random import Random
-from types import SimpleNamespace
 
 import pytest
 
-from jepsen_like.sim.node.blocking import run_blocking, wait_for
 from raftlog import CallError
 from raftlog.core.settings import Settings
-from statemachines.sql import Sql, Statement, dbapi
+from statemachines.sql import Sql, Statement
+from tests.statemachines.sql.support import INSERT, PLACES, client_at, driver
+from tests.statemachines.sql.support import virtual_clock as virtual_clock
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of, node_of
-
-INSERT = "insert into t (who) values (?)"
-PLACES = pytest.mark.parametrize("place", [leader_of, follower_of])
-
-
-@pytest.fixture(autouse=True)
-def virtual_clock(monkeypatch):
-    clock = SimpleNamespace(monotonic=lambda: asyncio.get_running_loop().time(), time_ns=lambda: 0)
-    monkeypatch.setattr("statemachines.sql.dbapi.transaction.time", clock)
-    monkeypatch.setattr("statemachines.sql.dbapi.transaction.randbits", Random(1).getrandbits)
-
-
-class Blocking:
-    def __init__(self, calls):
-        self.calls = calls
-
-    def options(self, **options):
-        return Blocking(self.calls.options(**options))
-
-    def call(self, *arguments):
-        return wait_for(self.calls.call(*arguments))
-
-
-def driver(client, **options):
-    """Return an async function that runs a statement on a new connection."""
-    connection = dbapi.connect(Blocking(client), **options)
-    return lambda sql, *values: run_blocking(lambda: connection.execute(sql, values).fetchall())
-
-
-@asynccontextmanager
-async def client_at(world, place, name, **options):
-    async with client_of(world, name, [place(world)], follow=False, deadline=20, **options) as client:
-        await client.call(
-            Sql.execute, [Statement("create table if not exists t (id integer primary key, who)")]
-        )
-        yield client
 
 
 def insert_by_command(client, who):

@@ -5,13 +5,12 @@ import sqlite3
 
 import pytest
 
-from raftlog import LeaderView
+from raftlog import LeaderView, encode_call
 from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
-from tests.raftlog.sqlite.test_query_watch import NUMBERS, SORT, encode_call, needs_proc
 from tests.statemachines.sql.in_process_client import LocalClient
-from tests.statemachines.sql.test_write_admission import INSERT, PLACES, client_at, driver
-from tests.statemachines.sql.test_write_admission import virtual_clock as virtual_clock
+from tests.statemachines.sql.support import INSERT, NUMBERS, PLACES, SORT, client_at, driver, needs_proc
+from tests.statemachines.sql.support import virtual_clock as virtual_clock
 from tests.support.cluster import cluster_test
 
 HUGE = f"insert into t {SORT}"

@@ -57,3 +57,17 @@ class Connection:
             return self.socket.recv(1) == b""
         except ConnectionResetError:
             return True
+
+
+PRODUCE, FETCH, METADATA, COORDINATOR, VERSIONS, CREATE = 0, 1, 3, 10, 18, 19
+
+
+def produce(connection, topic, records):
+    topics = [{"name": topic, "partitions": [{"partition": 0, "records": records}]}]
+    (answer,) = connection.ask(PRODUCE, 8, {"acks": -1, "topics": topics})["topics"]
+    return answer["partitions"][0]
+
+
+def fetch(topic, offset=0, most=1 << 20):
+    part = {"partition": 0, "offset": offset, "max_bytes": most}
+    return {"max_bytes": most, "topics": [{"name": topic, "partitions": [part]}]}

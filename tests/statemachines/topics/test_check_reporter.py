@@ -11,10 +11,10 @@ from statemachines.topics import Topics, compression
 from statemachines.topics.batch import Batch, with_records
 from statemachines.topics.kafka.front_end import FrontEnd
 from tests.integration.spreading.copier import running
-from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.raftlog.server.services.gateways import own_node_at
 from tests.statemachines.topics.machines import new_topics
 from tests.statemachines.topics.record_batches import batch
-from tests.statemachines.topics.test_compaction_replicas import compact
+from tests.statemachines.topics.support import compact
 from tests.support.cluster import cluster_test, leader_of
 
 pytestmark = pytest.mark.medium

@@ -10,6 +10,7 @@ from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.messages import Part
 from tests.statemachines.topics.machines import empty_topics, new_topics, read_part
 from tests.statemachines.topics.record_batches import keyed, read_records
+from tests.statemachines.topics.support import compact
 
 SMALL = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20)}
 VALUE = b"v" * 50_000
@@ -24,15 +25,6 @@ def topics(tmp_path):
 def write(topics, *keys, value=VALUE, **options):
     pairs = [(key, value) for key in keys]
     return topics.append(Context(**options), "t", 0, keyed(*pairs))
-
-
-def compact(topics, now=0):
-    """Until there is no more to do."""
-    while True:
-        assert topics.compact(now) == ""
-        if topics._store._compacting is None:
-            return
-        topics._store._compacting._thread.join()
 
 
 def read(topics, offset=0):

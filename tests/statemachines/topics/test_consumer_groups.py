@@ -8,11 +8,7 @@ from raftlog import Context
 from statemachines.topics import Topics
 from statemachines.topics.consumer_groups import Group, Joining, Phase
 from statemachines.topics.errors import Code
-
-
-def member(id, *protocols, instance=None):
-    subscriptions = [(protocol, b"") for protocol in protocols or ("range",)]
-    return Joining(id, instance, "client", "host", 1000, 5000, "consumer", subscriptions)
+from tests.statemachines.topics.support import member
 
 
 @pytest.fixture

@@ -10,8 +10,7 @@ from raftlog.machine.applying.applier import Applier
 from statemachines.topics import Topics, append_buffer, compression, segments
 from tests.statemachines.topics.machines import empty_topics, new_topics, read_part
 from tests.statemachines.topics.record_batches import batch, keyed, read_records
-from tests.statemachines.topics.test_compaction_replicas import compact
-from tests.statemachines.topics.test_record_group import Cluster, restored
+from tests.statemachines.topics.support import Cluster, compact, restored
 from tests.support.logs import Log, sessionless
 
 SECRET = b"hunter2"

@@ -9,8 +9,7 @@ import pytest
 from raftlog.node.snapshots.retention import Retention
 from statemachines.topics.errors import Code
 from tests.statemachines.topics.brokers import brokers
-from tests.statemachines.topics.kafka.test_connection_bad_input import fetch, produce
-from tests.statemachines.topics.raw_client import Connection
+from tests.statemachines.topics.raw_client import Connection, fetch, produce
 from tests.statemachines.topics.record_batches import batch
 from tests.support.polling import wait_until
 

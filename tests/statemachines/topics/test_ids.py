@@ -9,8 +9,7 @@ from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.messages import Commit
 from tests.statemachines.topics.machines import empty_topics, new_topics
 from tests.statemachines.topics.record_batches import keyed
-from tests.statemachines.topics.test_consumer_groups import member
-from tests.statemachines.topics.test_transactions import SECOND, Producer, at, copied, keys, offset_of
+from tests.statemachines.topics.support import SECOND, Producer, at, copied, keys, member, offset_of
 
 FENCED = Code.INVALID_PRODUCER_EPOCH, Code.INVALID_PRODUCER_ID_MAPPING, Code.PRODUCER_FENCED
 

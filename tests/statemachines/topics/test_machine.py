@@ -13,10 +13,11 @@ from raftlog.machine.applying.applier import Applier
 from statemachines.topics import Topics, append_buffer, machine, segments
 from statemachines.topics.batch import batches
 from statemachines.topics.consumer_groups import Committed, Joining
-from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.errors import Code
 from statemachines.topics.messages import Commit, Part
 from tests.statemachines.topics.machines import empty_topics, new_topics, read_part
 from tests.statemachines.topics.record_batches import batch
+from tests.statemachines.topics.support import refused
 from tests.support.logs import Log, sessionless
 
 HOUR = 3600 * 1_000_000
@@ -29,12 +30,6 @@ def topics(request, tmp_path):
 
 def offsets(records):
     return [each.offset for _, each in batches(records)]
-
-
-def refused(call, *args):
-    with pytest.raises(TopicsError) as error:
-        call(*args)
-    return error.value.code
 
 
 def test_reads_return_whole_batches_from_the_offset_on(topics, monkeypatch):

@@ -12,7 +12,7 @@ from statemachines.topics import producers
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.messages import Part
 from tests.statemachines.topics.record_batches import keyed, read_records
-from tests.statemachines.topics.test_record_group import Cluster, restored
+from tests.statemachines.topics.support import Cluster, restored
 
 SUCCESS = Code.NONE, Code.DUPLICATE_SEQUENCE_NUMBER
 HOUR = 3600 * 1_000_000

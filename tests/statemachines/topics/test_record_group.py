@@ -4,7 +4,6 @@ from importlib import import_module
 from itertools import count
 from random import Random
 
-import msgspec
 import pytest
 
 from raftlog import Context
@@ -12,65 +11,15 @@ from raftlog.machine.code.fingerprint import sources
 from statemachines.topics import Topics, outboxes
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.instructions import Delivery
 from statemachines.topics.link_state import FillLink, TableLink
-from statemachines.topics.messages import Commit, Part
+from statemachines.topics.messages import Commit
 from statemachines.topics.outboxes import Leader
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.statemachines.topics.record_batches import batch
+from tests.statemachines.topics.support import CONTEXT, NOW, Cluster, restored
 
-NOW = 1_800_000_000_000_000
-CONTEXT = Context(log_time=NOW)
 TRANSACTIONAL = 0x10
-
-
-def restored(machine):
-    copy = type(machine)()
-    copy.restore(machine.write(machine.capture()), machine.version)
-    return copy
-
-
-class Cluster:
-    """A home and its record groups, with deliveries that are also repeated at any later time."""
-
-    def __init__(self, groups, seed=0):
-        self.home, self.groups = Topics(), {log: RecordGroup() for log in range(1, groups + 1)}
-        self.random, self.sent, self.indexes = Random(seed), [], count(1)
-        self.announce()
-
-    def context(self):
-        return Context(index=next(self.indexes), log_time=NOW)
-
-    def announce(self):
-        for log, group in self.groups.items():
-            self.home.announce_leader(CONTEXT, log, Leader(1, 1, (1,)), group.ends())
-
-    def follow(self, log, encoded):
-        return self.groups[log].follow(CONTEXT, msgspec.msgpack.decode(encoded, type=Delivery))
-
-    def deliver(self):
-        for log, group in self.groups.items():
-            applied = 0  # like a courier that has just started
-            while delivery := self.home.next_instructions(log, applied):
-                self.sent.append((log, msgspec.msgpack.encode(delivery)))
-                applied = self.follow(*self.sent[-1]).applied
-                self.follow(*self.random.choice(self.sent))
-            self.home.confirm_instructions({log: group.receipt()})
-
-    def holder(self, topic, partition):
-        logs = [log for view in self.home.topics([topic]) for log in view.logs]
-        return self.groups[logs[partition]] if partition < len(logs) else self.home
-
-    def content(self):
-        self.deliver()
-        return {
-            (view.name, at): self.holder(view.name, at).read_committed(
-                [Part(view.name, at, 0, 1 << 20)], 1 << 20
-            )[0]
-            for view in self.home.topics()
-            for at in range(view.partitions)
-        }
 
 
 def steps(cluster, seed):

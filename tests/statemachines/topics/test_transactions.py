@@ -1,101 +1,25 @@
 """Transactions in `Topics`: readers of committed records get all of one or nothing, whatever comes late or twice."""
 
-from itertools import count
 from random import Random
 
 import pytest
 
-from raftlog import Context
 from raftlog.machine.applying.state_parts import digest_of_state
 from statemachines.topics import transactions
-from statemachines.topics.batch import batches
-from statemachines.topics.consumer_groups import Committed, Joining, Reader
+from statemachines.topics.consumer_groups import Joining, Reader
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.isolation import committed_batches
-from statemachines.topics.messages import Commit, Part
-from statemachines.topics.transactions import Claim
-from tests.statemachines.topics.machines import empty_topics, new_topics
-from tests.statemachines.topics.record_batches import keyed, read_records
-from tests.statemachines.topics.test_compaction_replicas import compact
-from tests.statemachines.topics.test_machine import refused
-
-SECOND = 1_000_000
-_indexes = count(1)
-
-
-def at(time=0):
-    return Context(index=next(_indexes), log_time=time)
-
-
-class Producer:
-    """Does what Kafka's producers do."""
-
-    def __init__(self, topics, id="shop", time=0):
-        self.topics, self.claim, self.time, self.sequences = topics, Claim(id, -1, -1), time, {}
-        self.init()
-
-    @property
-    def count(self):
-        return self.topics.transactions([self.claim.id])[0].count
-
-    def init(self):
-        self._go_on(self.topics.init_transactions(at(self.time), self.claim, 60_000))
-
-    def batch(self, key, value=b"v", partition=0):
-        sequence = self.sequences[partition] = self.sequences.get(partition, -1) + 1
-        _, producer, epoch = self.claim.id, self.claim.producer, self.claim.epoch
-        return keyed((key, value), producer=producer, epoch=epoch, sequence=sequence, attributes=0x10)
-
-    def write(self, key, value=b"v", partition=0):
-        if self.topics.check_producer(self.claim, [])[1]:
-            self.topics.add_to_transaction(at(self.time), self.claim, [("t", partition)], None)
-        return self.topics.append(at(self.time), "t", partition, self.batch(key, value, partition))
-
-    def read_up_to(self, offset, reader=None):
-        offsets = [Commit("t", 0, Committed(offset, -1, ""))]
-        return self.topics.commit_in_transaction(at(), self.claim, self.count, reader or Reader("g"), offsets)
-
-    def end(self, commit=True, **how):
-        self._go_on(self.topics.end_transaction(at(self.time), self.claim, self.count, commit=commit, **how))
-
-    def _go_on(self, ended):
-        if (claim := Claim(self.claim.id, ended.producer, ended.epoch)) != self.claim:
-            self.claim, self.sequences = claim, {}
-
-
-def read(topics, partition=0, offset=0, most=1 << 20):
-    """Offset and key of the committed records, found as Kafka's own consumer finds them."""
-    found = []
-    while (answer := topics.read_committed([Part("t", partition, offset, most)], most)[0]).records:
-        due, skipped = sorted((first, producer) for producer, first, _ in answer.aborted), set()
-        shown = [batch for _, batch, is_visible in committed_batches(answer) if is_visible]
-        for place, batch in batches(answer.records):
-            while due and due[0][0] < batch.end:
-                skipped.add(due.pop(0)[1])
-            (record,) = read_records(answer.records[place : place + batch.size])
-            if batch.is_marker and record[2] == b"\0\0\0\0":
-                skipped.discard(batch.producer)
-            elif not batch.is_marker and batch.producer not in skipped:
-                assert shown.pop(0) == batch
-                found.append((record[0], record[2]))
-            offset = batch.end
-        assert not shown
-    assert offset >= answer.stable, "a consumer reaches the end"
-    return found
-
-
-def keys(topics):
-    return [key for _, key in read(topics)]
-
-
-def offset_of(topics):
-    return [each.committed.offset for each in topics.committed("g")]
-
-
-def copied(topics):
-    other = empty_topics()
-    other.restore(topics.write(topics.capture()), topics.version)
-    return other
+from tests.statemachines.topics.machines import new_topics
+from tests.statemachines.topics.support import (
+    SECOND,
+    Producer,
+    at,
+    compact,
+    copied,
+    keys,
+    offset_of,
+    read,
+    refused,
+)
 
 
 @pytest.fixture

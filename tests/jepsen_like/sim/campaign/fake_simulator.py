@@ -9,6 +9,7 @@ import xxhash
 from jepsen_like.faults import Crash, Partition, name
 from jepsen_like.sim.campaign.ledger import digest
 from jepsen_like.sim.plan import Plan
+from jepsen_like.sim.swarm import draw
 from jepsen_like.sim.trace import TraceEvent, Watch
 from jepsen_like.sim.verdict import Run
 
@@ -100,3 +101,9 @@ def hash_of_a_text(plan: Plan, *, watch: Watch | None = None) -> Run:
 def named_for_its_process(plan: Plan, *, watch: Watch | None = None) -> Run:
     """Covers a thing named for the process it ran in."""
     return passed(plan, coverage={f"process/{os.getpid()}": 1})
+
+
+def failing_seeds(count: int) -> list[int]:
+    """Return the first seeds whose plans fail in `needs_two_faults`."""
+    failing = (seed for seed in range(1, 400) if needs_two_faults(draw(seed, "core")).outcome == "failed")
+    return [next(failing) for _ in range(count)]

@@ -1,7 +1,9 @@
 """A small backup made by hand: two groups, several parts. `python -m tests.raftlog.admin.backup.samples FILE` writes
 it."""
 
+import struct
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import xxhash
@@ -16,6 +18,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.storage.snapshots import Manifest, SnapshotId, SnapshotPart
 from raftlog.util.failpoints import INERT, Failpoints
 from statemachines.counter import Counter
+from tests.support import ROOT
 from tests.support.logs import Log, open_session, sessionless
 
 CLUSTER = ClusterId(0xC0FFEE)
@@ -66,3 +69,24 @@ def write(
 
 if __name__ == "__main__":
     write(Path(sys.argv[1]))
+
+
+def blocks(content: bytes) -> Iterator[tuple[int, int, int, int, bytes]]:
+    """Kind, number, group, offset and content of each block."""
+    at = 16 + struct.unpack_from("<I", content, 12)[0] + 8
+    while at < len(content):
+        kind, number, group, length, checksum = struct.unpack_from("<IIQQQ", content, at)
+        assert struct.unpack_from("<Q", content, at + 32)[0] == xxhash.xxh3_64_intdigest(
+            content[at : at + 32]
+        )
+        body = content[at + 40 : at + 40 + length]
+        assert checksum == xxhash.xxh3_64_intdigest(body)
+        yield kind, number, group, at, body
+        at += 40 + length
+
+
+RESTORED_1 = ROOT / "tests/raftlog/storage/fixtures/restored-1"
+"""A directory that waits with the state of two groups: an identity, `restored`, eight parts.
+
+Made by `raftlog restore tests/raftlog/admin/backup/fixtures/format-1.backup --data-dir ...`; the lock file was removed.
+"""

@@ -5,9 +5,14 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from raftlog.admin import Operator, SnapshotProgress
+from raftlog.admin.backup.offline_node import OfflineNode, read_offline_node
 from raftlog.admin.backup.online import Backup, BackupOptions, back_up
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.restore import restore
 from raftlog.core.ids import GroupId
 from raftlog.node.snapshots.retention import Retention
+from raftlog.storage import LocalDisk
+from raftlog.storage.directory.restored import Share
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
@@ -94,3 +99,27 @@ def run_scenario(
 
 backup_test = simulated(run_scenario, provided=2)
 """A test of a cluster and the operators' calls to it; its arguments are those of `run_scenario`."""
+
+
+async def offline_node_of(directory: Path) -> OfflineNode:
+    disk = LocalDisk(directory, read_only=True)
+    try:
+        return await read_offline_node(disk)
+    finally:
+        await disk.close()
+
+
+async def restored(file, nodes, *, in_shares=False, seed=1, machine=Tally):
+    """Return a cluster with restored disks and a spare host, before its initialisation."""
+    contents = check_backup(file)
+    world = SimulatedCluster(
+        seed, machine=machine, weather=NetworkConditions(), cluster=contents.header.cluster + 1
+    )
+    world.hosts = [Host(world, 10 * world.cluster + number) for number in range(nodes + 1)]
+    world.founders = world.hosts[:nodes]
+    shares = [Share.of(host.id, nodes) for host in world.founders if in_shares]
+    identities = await restore(
+        file, contents, [host.disk for host in world.founders], clock=world.clock, shares=shares
+    )
+    assert [Share.of(identity.node, nodes) for identity in identities if in_shares] == shares
+    return world

@@ -2,7 +2,6 @@
 
 import io
 import struct
-from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
@@ -13,7 +12,7 @@ from raftlog.admin.backup.format import BackupDamaged, BackupRefused
 from raftlog.admin.backup.reader import BackupReader, check_backup
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.storage.snapshots.manifest import decode_manifest
-from tests.raftlog.admin.backup.samples import CLUSTER, TAKEN_AT, state, write
+from tests.raftlog.admin.backup.samples import CLUSTER, TAKEN_AT, blocks, state, write
 
 
 @pytest.fixture
@@ -21,20 +20,6 @@ def sample(tmp_path: Path) -> Path:
     file = tmp_path / "sample.backup"
     write(file)
     return file
-
-
-def blocks(content: bytes) -> Iterator[tuple[int, int, int, int, bytes]]:
-    """Kind, number, group, offset and content of each block."""
-    at = 16 + struct.unpack_from("<I", content, 12)[0] + 8
-    while at < len(content):
-        kind, number, group, length, checksum = struct.unpack_from("<IIQQQ", content, at)
-        assert struct.unpack_from("<Q", content, at + 32)[0] == xxhash.xxh3_64_intdigest(
-            content[at : at + 32]
-        )
-        body = content[at + 40 : at + 40 + length]
-        assert checksum == xxhash.xxh3_64_intdigest(body)
-        yield kind, number, group, at, body
-        at += 40 + length
 
 
 def test_the_bytes_are_as_documented(sample: Path) -> None:

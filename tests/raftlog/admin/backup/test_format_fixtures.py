@@ -11,8 +11,7 @@ from raftlog.core.ids import EntryId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
 from statemachines.counter import Counter
-from tests.raftlog.admin.backup.samples import CLUSTER, TAKEN_AT
-from tests.raftlog.admin.backup.test_format import blocks
+from tests.raftlog.admin.backup.samples import CLUSTER, TAKEN_AT, blocks
 from tests.support import ROOT
 
 FORMAT_1 = ROOT / "tests/raftlog/admin/backup/fixtures/format-1.backup"

@@ -19,8 +19,7 @@ from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.storage import StorageRefused
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.peer.bulk import PieceWanted
-from tests.integration.groups.machines import Notes, Purse, add_machine, leader_in, remove_machine
-from tests.integration.groups.test_members import change
+from tests.integration.groups.machines import Notes, Purse, add_machine, change, leader_in, remove_machine
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.machine.timer_machines import Alarms
 from tests.support.cluster import (

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from jepsen_like.real.faults.nemesis import corrupt
-from raftlog.admin.backup.offline_node import OfflineNode, read_offline_node
 from raftlog.admin.backup.salvage import CannotSalvage, salvage
 from raftlog.cli.app import run as cli
 from raftlog.client import Client
@@ -26,6 +25,7 @@ from raftlog.util.failpoints import Crash, FailpointCrash, Failpoints, Rule
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from tests.raftlog.admin.backup.samples import CLUSTER, MEMBERS, state
+from tests.raftlog.admin.backup.sim_nodes import offline_node_of
 from tests.support.polling import until
 from tests.support.servers import member, options, restored_member
 
@@ -43,14 +43,6 @@ async def run_node(directory: Path, entries: int) -> None:
                 await client.call(KeyValue.put, key, key.encode())
         if entries < len(KEYS):
             await until(lambda: server.node.status().first != 1, timeout=None, interval=0.02)
-
-
-async def offline_node_of(directory: Path) -> OfflineNode:
-    disk = LocalDisk(directory, read_only=True)
-    try:
-        return await read_offline_node(disk)
-    finally:
-        await disk.close()
 
 
 async def keys_after(backup: Path, directory: Path) -> Sequence[str]:

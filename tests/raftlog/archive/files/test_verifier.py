@@ -17,7 +17,7 @@ from raftlog.archive.reading.inspection import find_problems
 from raftlog.archive.writing import integrity
 from raftlog.archive.writing.retention import RetentionPlan, apply_retention
 from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, counted, damage_in
-from tests.raftlog.node.snapshots.test_transfer_shared_files import Journal
+from tests.raftlog.node.snapshots.support import Journal
 from tests.support.cluster import SimulatedCluster, add, cluster_test, run_cluster
 from tests.support.processes import raftlog
 from tests.support.stray_files import leave_system_files, litter

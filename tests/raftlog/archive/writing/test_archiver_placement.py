@@ -10,14 +10,14 @@ from raftlog.admin import Forbidden
 from raftlog.admin.values import ArchiveReport
 from raftlog.node.placement.status import HELD
 from tests.integration.groups.machines import remove_machine
-from tests.integration.placement.test_moves import increment
-from tests.raftlog.archive.sim_archivers import Archiver, archiving, damage_in, now
+from tests.raftlog.archive.sim_archivers import Archiver, archiving, damage_in, gaps, now, run_once
 from tests.support.cluster import SMALL, cluster_test, leader_of
 from tests.support.placement import (
     add_placed,
     change_placement,
     group_list,
     hosts_of,
+    increment,
     join,
     wait_until_balanced,
 )
@@ -25,10 +25,6 @@ from tests.support.polling import until
 from tests.support.tally import Tally
 
 pytestmark = pytest.mark.medium
-
-
-async def run_once(world, place):
-    return await Archiver(world, place, once=True).start().task
 
 
 async def count(world, group, times=60):
@@ -60,10 +56,6 @@ async def drain_until_held(world, *hosts):
     await until(held, 60, interval=0.2)
     await asyncio.sleep(3)
     return await until(held, 60, interval=0.2)
-
-
-def gaps(world):
-    return [gap for archive in leader_of(world).archives.statuses() for gap in archive.gaps]
 
 
 def assert_complete(world, place, moments):

@@ -9,7 +9,7 @@ from pydantic import BaseModel, create_model, model_validator
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.values import KnownValues, ValueGenerator
 from raftlog.machine.values.type_tree import type_tree
-from tests.raftlog.machine.values.test_codec import machine_for
+from tests.raftlog.machine.values.support import machine_for
 
 
 class Codes(BaseModel):

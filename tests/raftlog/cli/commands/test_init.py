@@ -5,7 +5,7 @@ from typing import cast
 
 import pytest
 
-from raftlog.admin import GroupStatus, Operator, StatusReply, Unreachable
+from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.bootstrap import (
     BootstrapPlan,
     CannotInitialise,
@@ -17,32 +17,10 @@ from raftlog.admin.bootstrap import (
 )
 from raftlog.core.ids import ClusterId
 from raftlog.core.membership import Member as CoreMember
-from raftlog.pb.admin_pb2 import Member
 from raftlog.testing.loop import run
+from tests.raftlog.cli.commands.init_statuses import OLD, initialised, nodes, waiting
 
 NEW = ClusterId(0xAAAA)
-OLD = 0xBBBB
-
-
-def member(node: int) -> Member:
-    return Member(id=node, name=f"n{node}", peer_address=f"h{node}:1", client_address=f"h{node}:1")
-
-
-def waiting(node: int) -> StatusReply:
-    me = member(node)
-    return StatusReply(
-        node_id=node, name=me.name, peer_address=me.peer_address, client_address=me.client_address
-    )
-
-
-def initialised(
-    node: int, *, cluster: int = OLD, voters: tuple[int, ...] = (1, 2, 3), changed_at: int = 0
-) -> StatusReply:
-    reply = waiting(node)
-    reply.cluster_id = cluster
-    group = GroupStatus(group=0, voters=voters, members=map(member, voters), membership_index=changed_at)
-    reply.groups.append(group)
-    return reply
 
 
 def restored(node: int, *, index: int = 40, snapshot: int = 0x51) -> StatusReply:
@@ -51,10 +29,6 @@ def restored(node: int, *, index: int = 40, snapshot: int = 0x51) -> StatusReply
     group = reply.restored.groups.add(group=0)
     group.snapshot.id, group.snapshot.index, group.snapshot.term = snapshot, index, 3
     return reply
-
-
-def nodes(*replies: StatusReply) -> dict[str, StatusReply]:
-    return {reply.client_address: reply for reply in replies}
 
 
 def test_waiting_nodes_get_one_bootstrap_record() -> None:

@@ -1,8 +1,5 @@
 """`Applier`: order of entries, results, digests, faults that stop it, and snapshots."""
 
-import inspect
-import signal
-
 import msgspec
 import pytest
 
@@ -13,90 +10,13 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, SKIPPED
 from raftlog.machine.applying.faults import FaultReport, NewerCommandVersion
 from raftlog.machine.calls import decode_result, encode_call
-from raftlog.machine.errors import MachineError
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.state_machine import ApplyStopped, Context
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD, Machine
+from tests.raftlog.machine.applying.support import ADD, Broke, Till, Undeclared
 from tests.support.logs import Log, feed, numbered, open_session, opening, sessionless, value_of
-
-
-class Broke(MachineError):
-    missing: int
-
-
-class Undeclared(MachineError):
-    pass
-
-
-def raise_interrupt(number, frame):
-    raise KeyboardInterrupt
-
-
-class Till(Machine):
-    """Counts, and fails in every way on request."""
-
-    total: int = 0
-
-    @command
-    def add(self, amount: int) -> int:
-        self.total += amount
-        return self.total
-
-    @command(errors=[Broke])
-    def take(self, amount: int) -> int:
-        if amount > self.total:
-            raise Broke(amount - self.total)
-        self.total -= amount
-        return self.total
-
-    @command
-    def fail(self, how: str) -> int:
-        self.total += 1000
-        if how == "handler":
-            raise_interrupt(signal.SIGINT, inspect.currentframe())
-        if how == "interrupt":
-            signal.default_int_handler(signal.SIGINT, None)
-        raise {
-            "bug": ValueError("text that must not be replicated"),
-            "assert": AssertionError("a bug as well"),
-            "undeclared": Undeclared(),
-            "memory": MemoryError(),
-            "stack": RecursionError(),
-            "disk": OSError(28, "No space left on device"),
-            "exit": SystemExit(3),
-            "abort": KeyboardInterrupt(),
-        }[how]
-
-    @command
-    def dive(self) -> int:
-        self.total += 1
-        return self.dive()
-
-    @command
-    def huge(self) -> int:
-        self.total += 1
-        return 1 << 64
-
-    @command
-    def where(self, context: Context) -> tuple[int, int, int]:
-        return context.index, context.ordinal, context.log_time
-
-    @command
-    def roll(self, context: Context) -> tuple[float, float]:
-        return context.random.random(), context.random.random()
-
-    @command
-    def spoken(self, context: Context) -> int:
-        return context.version
-
-    @query
-    def read(self) -> int:
-        return self.total
-
-
-ADD = encode_call(Till.add, 1)
 
 
 def test_one_result_per_command_and_none_for_other_entries() -> None:

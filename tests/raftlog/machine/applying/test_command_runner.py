@@ -9,7 +9,7 @@ from raftlog.machine.applying.faults import SlowCommand
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
-from tests.raftlog.machine.applying.test_applier import ADD, Till
+from tests.raftlog.machine.applying.support import ADD, Till
 from tests.support.logs import Log, numbered, open_session, sessionless
 
 

@@ -7,7 +7,7 @@ import pytest
 from raftlog import Machine, command
 from raftlog.machine.applying.stray_values import StrayValues
 from raftlog.machine.result import Kind
-from tests.raftlog.machine.applying.test_mistyped_fields import Node, Order, Price, Row
+from tests.raftlog.machine.applying.records import Node, Order, Price, Row
 
 
 class Totals(TypedDict):

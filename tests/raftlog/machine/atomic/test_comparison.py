@@ -15,7 +15,7 @@ import pytest
 
 from raftlog.machine.atomic.comparison import compare
 from raftlog.machine.atomic.value_codec import ValueCodec
-from tests.raftlog.machine.values.test_codec import Types
+from tests.raftlog.machine.values.support import Types
 
 
 class Helper:

@@ -22,7 +22,7 @@ from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.taking_over import table_takeover
 from raftlog.machine.taking_over.takeover import StateLost, Takeover
-from tests.raftlog.machine.taking_over.test_takeover import CappedRow, NarrowerRow, Row, WiderRow, snapshot
+from tests.raftlog.machine.taking_over.support import CappedRow, NarrowerRow, Row, WiderRow, snapshot
 from tests.support.codes import code_named
 from tests.support.logs import Log
 

@@ -15,7 +15,7 @@ import pytest
 
 from raftlog import Context, Kind, Machine, Table, command, encode_call
 from raftlog.machine.atomic.value_codec import ValueCodec
-from tests.raftlog.machine.values.test_codec import JSON, LEAVES, MOMENT, Types, exact, snapshot
+from tests.raftlog.machine.values.support import JSON, LEAVES, MOMENT, Types, exact, snapshot
 
 T = TypeVar("T")
 PARIS = ZoneInfo("Europe/Paris")

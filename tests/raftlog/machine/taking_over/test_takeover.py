@@ -1,7 +1,7 @@
 """What a class may and may not do to a state that it takes over from other code."""
 
 from contextlib import nullcontext
-from dataclasses import dataclass, field, make_dataclass
+from dataclasses import field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
 from enum import CONFORM, Enum, Flag
@@ -18,7 +18,6 @@ from pydantic import BaseModel, Field, create_model
 
 from raftlog import Context, Event, Machine, Table, command, handler
 from raftlog.core.deployment import Switch, encode_record
-from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.outbox import Declaration
 from raftlog.machine.calls import encode_call
@@ -27,49 +26,22 @@ from raftlog.machine.event import Emitted
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.taking_over.takeover import StateLost, Takeover
 from statemachines.kv import KeyValue
+from tests.raftlog.machine.taking_over.support import (
+    CappedRow,
+    NarrowerRow,
+    Row,
+    WiderRow,
+    deployed,
+    shop,
+    snapshot,
+    take_over,
+)
 from tests.support.codes import code_named
 from tests.support.logs import Log, sessionless
 
 
-@dataclass
-class Row:
-    item: str
-    count: int
-
-
-@dataclass
-class WiderRow(Row):
-    note: str = "none"
-
-
-@dataclass
-class NarrowerRow:
-    item: str
-
-
-@dataclass
-class CappedRow(Row):
-    def __post_init__(self) -> None:
-        self.count = min(self.count, 5)
-
-
-def shop(**attributes: tuple[object, type]) -> type[Machine]:
-    """Return a class with these attributes, each given by its annotation and its factory."""
-
-    def initialise(self) -> None:
-        for name, (_, make) in attributes.items():
-            setattr(self, name, make())
-
-    annotations = {name: annotation for name, (annotation, _) in attributes.items()}
-    return type("Shop", (Machine,), {"__annotations__": annotations, "__init__": initialise})
-
-
 def rows_of(row: type) -> type[Machine]:
     return shop(rows=(dict[str, row], dict), log=(list[int], list))
-
-
-def snapshot(applier: Applier) -> list[bytes]:
-    return list(applier.write(applier.capture()))
 
 
 @pytest.fixture
@@ -78,16 +50,6 @@ def old() -> Applier:
     applier.machine.rows["a"] = Row("tea", 9)
     applier.machine.log += [2, 1, 2]
     return applier
-
-
-def deployed(machine: type[Machine], log: Log) -> Applier:
-    applier = Applier(machine, code=code_named("Old"), versions=Versions(LEVEL, 1))
-    applier.apply(log.no_op(encode_record(Switch(None, (), applier.gate.code, stored_names(machine)))))
-    return applier
-
-
-def take_over(old: Applier, machine: type[Machine], *, accepts_loss: bool = False):
-    return Takeover(Applier(machine), accepts_loss=accepts_loss).restore(snapshot(old))
 
 
 def test_a_new_field_gets_its_default(old):

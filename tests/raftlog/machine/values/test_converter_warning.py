@@ -31,8 +31,7 @@ from pydantic import (
 from raftlog import ConverterWarning, InvalidArgument, encode_call
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.json_calls import read_arguments
-from tests.raftlog.machine.values.test_codec import machine_for
-from tests.raftlog.machine.values.test_output_schema import (
+from tests.raftlog.machine.values.conversions import (
     CONVERSIONS,
     PLAIN,
     Small,
@@ -42,6 +41,7 @@ from tests.raftlog.machine.values.test_output_schema import (
     holder,
     stored,
 )
+from tests.raftlog.machine.values.support import machine_for
 
 SIZES = set()
 

@@ -16,14 +16,13 @@ from pydantic import (
     BeforeValidator,
     Field,
     Json,
-    PlainValidator,
     PositiveInt,
     StringConstraints,
     TypeAdapter,
     WrapValidator,
 )
 
-from raftlog import Context, InvalidArgument, Kind, Result, decode_result, encode_call
+from raftlog import InvalidArgument, Kind, Result, decode_result, encode_call
 from raftlog.checks.call_source import call_source
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.json_calls import read_arguments
@@ -31,67 +30,27 @@ from raftlog.machine.json_form import BadJson
 from raftlog.machine.older_json import decode_arguments
 from raftlog.server.console.machine_page import _arguments, forms_of
 from raftlog.server.console.page import ConsolePage
-from tests.raftlog.machine.values.test_codec import Types, machine_for, snapshot
+from tests.raftlog.machine.values.conversions import (
+    CONVERSIONS,
+    PLAIN,
+    Cents,
+    Small,
+    content,
+    from_json,
+    from_python,
+    holder,
+    stored,
+    to_cents,
+)
+from tests.raftlog.machine.values.support import machine_for
 
 pytestmark = pytest.mark.filterwarnings("ignore::raftlog.ConverterWarning")
-
-
-def to_cents(euros):
-    if Decimal(euros) > 100:
-        raise ValueError("too much")
-    return round(Decimal(euros) * 100)
 
 
 def not_multiple(factor, number):
     if number % factor == 0:
         raise ValueError("a multiple")
     return number
-
-
-Cents = Annotated[int, BeforeValidator(to_cents)]
-Small = Annotated[int, Field(gt=0, le=20), AfterValidator(to_cents)]
-CONVERSIONS = [
-    (Cents, "12.50", 1250),
-    (Small, 12, 1200),
-    (Annotated[PositiveInt, AfterValidator(lambda debit: -100 * debit)], 12, -1200),
-    (Annotated[int, Field(ge=1), AfterValidator(lambda page: page - 1)], 1, 0),
-    (Annotated[int, PlainValidator(to_cents)], 12, 1200),
-    (Annotated[int, Field(le=20), WrapValidator(lambda value, inner: inner(value) * 100)], 12, 1200),
-    (Annotated[str, StringConstraints(to_lower=True, pattern="^[A-Z][a-z]+$")], "Ann", "ann"),
-    (Annotated[str, StringConstraints(to_lower=True, pattern="^[^a-z]+$")], "ANN", "ann"),
-    (Json[list[int]], "[1]", [1]),
-    (pydantic.Base64Str, "WVE9PQ==", "YQ=="),
-    (Annotated[list[int], Field(max_length=1), AfterValidator(lambda items: items * 2)], [1], [1, 1]),
-]
-PLAIN = ["dataclass", "struct", "attrs", "named", "typed dict"]
-
-
-def holder(kind, annotation, name="Holder"):
-    return Types(0).record(kind, name, {"x": annotation})
-
-
-def content(value):
-    return value["x"] if isinstance(value, dict) else value.x
-
-
-def stored(kind, body):
-    """Return a call's argument after the node's check and a snapshot. The result must be equal."""
-    box, restored = kind(), kind()
-    assert box.check(body) is None
-    result = decode_result(kind.add, box.apply(body, Context()))
-    restored.restore(snapshot(box), 1)
-    assert restored.values == [result]
-    return result
-
-
-def from_python(annotation, value):
-    kind = machine_for(annotation)
-    return stored(kind, encode_call(kind.add, value))
-
-
-def from_json(annotation, data, read=read_arguments):
-    kind = machine_for(annotation)
-    return stored(kind, kind.add.call.encode(*read(kind.add, msgspec.json.encode({"value": data}))))
 
 
 @pytest.mark.parametrize("kind", [*PLAIN, "model", "pydantic"])

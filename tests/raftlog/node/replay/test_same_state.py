@@ -13,7 +13,7 @@ from raftlog.core.ids import META_GROUP, EntryId
 from raftlog.storage import LocalDisk
 from raftlog.storage.directory.skipped_commands import save_skipped
 from raftlog.util.clock import SystemClock
-from tests.raftlog.admin.backup.test_salvage import offline_node_of
+from tests.raftlog.admin.backup.sim_nodes import offline_node_of
 from tests.raftlog.node.replay.machines import OldToll, Toll
 from tests.support.servers import member
 

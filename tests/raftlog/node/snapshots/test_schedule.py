@@ -1,7 +1,7 @@
 """When a node takes snapshots and how, how it retries failed ones, and when idle groups compact their logs."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
@@ -9,12 +9,14 @@ import pytest
 
 from raftlog import command
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
-from raftlog.node.replay import SnapshotBuildFailed, SnapshotJob
 from raftlog.node.snapshots import schedule
 from raftlog.node.snapshots.retention import Retention
-from raftlog.storage.snapshots import Manifest
-from raftlog.storage.snapshots.manifest import SnapshotPart
-from tests.support.cluster import SMALL, Host, SimulatedCluster, add, additions, run_cluster, submit
+from tests.raftlog.node.snapshots.support import (
+    ControlledBuilder,
+    controlled_builder_test,
+    run_scenario,
+)
+from tests.support.cluster import SMALL, Host, SimulatedCluster, add, additions, submit
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
 
@@ -23,38 +25,6 @@ from tests.support.tally import Tally
 def _treat_states_as_large(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let another process make the snapshots of the small states here."""
     monkeypatch.setattr(schedule, "SMALL_STATE", 0)
-
-
-class ControlledBuilder:
-    """A `SnapshotBuilder` that waits until it is told what becomes of the snapshot; it keeps what it was asked for."""
-
-    def __init__(self) -> None:
-        self.asked: list[Index] = []
-        self.urgent: list[bool] = []
-        self.told: asyncio.Queue[str] = asyncio.Queue()
-        self.ended = 0
-
-    async def make(self, job: SnapshotJob, stretches: object) -> Manifest:
-        self.asked.append(job.meta.last.index)
-        self.urgent.append(job.urgent)
-        try:
-            reason = await self.told.get()
-        except asyncio.CancelledError:
-            self.ended += 1
-            raise
-        if reason:
-            raise SnapshotBuildFailed(reason)
-        return Manifest(
-            id=job.id,
-            cluster=job.cluster,
-            group=job.group,
-            meta=job.meta,
-            digest=4711,
-            parts=(SnapshotPart(1, 1),),
-        )
-
-    def close(self) -> None:
-        """See `SnapshotBuilder.close`."""
 
 
 class Unrestorable(Tally):
@@ -70,25 +40,7 @@ class Unrestorable(Tally):
         raise NotImplementedError
 
 
-def run_scenario(scenario: Callable[[SimulatedCluster, Host], Awaitable[None]], **options: Any) -> None:
-    """Run a scenario on a cluster of one node."""
-
-    async def with_host(world: SimulatedCluster) -> None:
-        await scenario(world, world.hosts[0])
-
-    run_cluster(with_host, nodes=1, **{"retention": SMALL, **options})
-
-
-def run_with_controlled_builder(
-    scenario: Callable[[SimulatedCluster, Host, ControlledBuilder], Awaitable[None]], **options: Any
-) -> None:
-    """Run a scenario on one node whose snapshots the scenario makes or fails."""
-    builder = ControlledBuilder()
-    run_scenario(lambda world, host: scenario(world, host, builder), snapshot_builder=builder, **options)
-
-
 single_node_test = simulated(run_scenario, provided=2)
-controlled_builder_test = simulated(run_with_controlled_builder, provided=3)
 
 
 def snapshot_ids(host: Host) -> list[EntryId]:

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from raftlog.core.ids import META_GROUP
-from tests.raftlog.node.snapshots.test_schedule import ControlledBuilder, controlled_builder_test
+from tests.raftlog.node.snapshots.support import ControlledBuilder, controlled_builder_test
 from tests.support.cluster import (
     SMALL,
     Host,

@@ -3,15 +3,15 @@
 import asyncio
 from functools import partial
 
-import msgspec
 import pytest
 
-from raftlog import LocalFailure, SharedFile
+from raftlog import LocalFailure
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import encode_call
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage.snapshots import Snapshots
 from raftlog.storage.snapshots.manifest import is_shared
+from tests.raftlog.node.snapshots.support import Journal
 from tests.support.cluster import (
     SMALL,
     SimulatedCluster,
@@ -23,50 +23,6 @@ from tests.support.cluster import (
 )
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
-
-BLOCK = 200
-
-
-class Journal(Tally):
-    """Notes every new value, and shares what is noted in blocks."""
-
-    dropped_bytes = 0
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._notes = b""
-
-    def use_scratch_folder(self, folder): ...
-
-    def remove_scratch_files(self): ...
-
-    def apply(self, command, context):
-        result = super().apply(command, context)
-        self._notes += result.body.rjust(8, b".")
-        return result
-
-    def capture(self):
-        return msgspec.msgpack.encode(self.counts), self._notes
-
-    def write(self, view):
-        yield from view
-
-    def restore(self, chunks, version):
-        counts, self._notes = chunks
-        self.counts = msgspec.msgpack.decode(counts, type=dict[str, int])
-
-    def write_shared(self, view):
-        counts, notes = view
-        whole = len(notes) - len(notes) % BLOCK
-        yield counts
-        yield notes[whole:]
-        for at in range(0, whole, BLOCK):
-            yield SharedFile(notes[at : at + BLOCK], BLOCK)
-
-    def restore_shared(self, chunks, version):
-        counts, rest, *files = chunks
-        self.restore([counts, b"".join(b"".join(file.pieces()) for file in files) + rest], version)
-
 
 journal_test = simulated(partial(run_cluster, machine=Journal, retention=SMALL), provided=1)
 

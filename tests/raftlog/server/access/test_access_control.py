@@ -3,21 +3,19 @@
 import asyncio
 import json
 import ssl
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from operator import itemgetter
 
-import aiohttp
 import msgspec
 import pytest
 
-from raftlog import NOW, CallFailed, Client, Kind, SubscriptionRefused, command, encode_call
-from raftlog.admin.certificates import Authority
+from raftlog import NOW, CallFailed, Kind, SubscriptionRefused, command, encode_call
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.state_machine import GROUPS, SESSIONS, TIMERS
 from raftlog.machine.typed_machine import machine_methods
 from raftlog.pb import client_pb2 as pb
-from raftlog.server.access import Access, AccessRole, Permit, fingerprint, identify_caller
+from raftlog.server.access import Access, AccessRole, Permit, identify_caller
 from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
 from raftlog.transport.tls import TlsFiles
 from statemachines.kv import Changed, KeyValue
@@ -28,25 +26,22 @@ from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.link_state import EventsLink, FillLink, TableLink
 from statemachines.topics.messages import Commit, Part
 from tests.integration.groups.machines import Notes, Written
-from tests.raftlog.server.front_end.test_port import port_of
+from tests.raftlog.server.access.support import (
+    CALLERS,
+    change_list,
+    client_of,
+    guarded,
+    http_of,
+    write_list,
+)
+from tests.raftlog.server.front_end.support import port_of
 from tests.raftlog.server.fuzz.machines import Shop
 from tests.statemachines.topics.raw_client import Connection
 from tests.statemachines.topics.record_batches import batch
 from tests.support.processes import raftlog
-from tests.support.servers import HERE, member_of_all
 
 pytestmark = pytest.mark.real
 
-CALLERS = {
-    "admin": ["admin"],
-    "reader": ["read"],
-    "clerk": ["write:notes", "read:sql"],
-    "broker": ["write:topics"],
-    "checkout": ["write:topics/orders"],
-    "billing": ["read:topics/orders", "write:topics/group:billing"],
-}
-"""Each has a certificate and a token of its name."""
-MACHINES = {"notes": Notes, "drafts": Notes, "sql": Sql, "topics": Topics}
 OFFSET = Committed(0, 0, "")
 
 CALLS = [
@@ -77,46 +72,6 @@ CALLS = [
     ("topics", Topics.commit, ("billing", "", -1, None, [Commit("orders.eu", 0, OFFSET)]), "broker"),
     ("topics", Topics.delete_group, ("orders",), "broker"),
 ]
-
-
-def write_list(directory, callers):
-    holders = {}
-    for name, roles in callers.items():
-        for role in roles:
-            holders.setdefault(role, []).append(name)
-    sections = (
-        f"[{role!r}]\nnames = {names}\ntokens = {[*map(fingerprint, names)]}\n"
-        for role, names in holders.items()
-    )
-    (directory / "access.toml").write_text("".join(sections))
-
-
-def change_list(server, directory, **changed):
-    write_list(directory, CALLERS | changed)
-    server._port._reload_access()
-
-
-@asynccontextmanager
-async def guarded(directory):
-    authority = Authority(directory)
-    authority.certify_node("n1", (), days=1)
-    for name in CALLERS:
-        authority.certify_client(name, days=1)
-    write_list(directory, CALLERS)
-    tls = TlsFiles(directory / "ca.pem", directory / "n1.pem", directory / "n1.key", token="admin")
-    ports = {"http": HERE, "front_end": HERE, "tls": tls, "access": directory / "access.toml"}
-    async with member_of_all(directory / "data", KeyValue, MACHINES, **ports) as server:
-        yield server
-
-
-def client_of(server, directory, caller):
-    return Client([server.advertised], tls=TlsFiles(directory / "ca.pem", token=caller), deadline=60)
-
-
-def http_of(server, directory, caller):
-    connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=directory / "ca.pem"))
-    headers = {"Authorization": f"Bearer {caller}"}
-    return aiohttp.ClientSession(f"https://{server.http_address}", headers=headers, connector=connector)
 
 
 async def by_stream(stack, server, directory, caller):

@@ -43,7 +43,7 @@ from tests.raftlog.server.access.role_model import (
     generate_request,
     need_of_subscription,
 )
-from tests.raftlog.server.access.test_grpc_guard import OPEN, READ, methods
+from tests.raftlog.server.access.support import OPEN, READ, methods
 from tests.raftlog.server.services.memory_link import MemoryConnection
 from tests.support.cluster import cluster_test, follower_of, node_of
 from tests.support.placement import add_placed

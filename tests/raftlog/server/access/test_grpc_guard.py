@@ -6,8 +6,6 @@ from dataclasses import replace
 
 import grpc
 import pytest
-from grpc_health.v1 import health_pb2
-from grpc_reflection.v1alpha import reflection_pb2
 
 from raftlog.admin import Forbidden, Operator
 from raftlog.admin.backup.online import BackupOptions, CannotBackUp, back_up
@@ -20,7 +18,6 @@ from raftlog.client.cluster_file import reserve_ports
 from raftlog.client.subscription import SubscriptionRefused
 from raftlog.core.ids import ClusterId
 from raftlog.machine.call_errors import CallFailed
-from raftlog.pb import admin_pb2, client_pb2, raft_pb2
 from raftlog.server import Address, BadOptions, Server
 from raftlog.server.access import AccessRole, BadAccessList, fingerprint
 from raftlog.transport.client.grpc_link import UnaryCallFailed
@@ -28,21 +25,11 @@ from raftlog.transport.grpc_errors import DENIED
 from raftlog.transport.tls import TlsFiles
 from raftlog.util.clock import SystemClock
 from statemachines.kv import Changed, KeyValue
+from tests.raftlog.server.access.support import OPEN, READ, methods
 from tests.raftlog.server.unary_calls import call
 from tests.support.servers import options as node_options
 
 pytestmark = pytest.mark.real
-
-PROTOCOLS = (raft_pb2, client_pb2, admin_pb2, health_pb2, reflection_pb2)
-OPEN = {"Health/Check", "Health/Watch", "Health/List"}
-"""Nodes have no List, and say so to everyone."""
-READ = {"Log/Stream", "Log/Subscribe", "Log/Call", "Admin/Status", "ServerReflection/ServerReflectionInfo"}
-
-
-def methods():
-    """All methods of all services that a node has, from the protocols' own descriptions."""
-    services = [service for module in PROTOCOLS for service in module.DESCRIPTOR.services_by_name.values()]
-    return [method for service in services for method in service.methods]
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from raftlog.pb import admin_pb2 as pb
 from raftlog.server.access.redaction import visible_status
 from raftlog.server.access.roles import CLUSTER, AccessRole, Rights, Scope
 from raftlog.transport.tls import TlsFiles
-from tests.raftlog.server.access.test_access_control import client_of, http_of, write_list
+from tests.raftlog.server.access.support import client_of, http_of, write_list
 from tests.support.servers import HERE, member_of_all
 
 QUOTING = [

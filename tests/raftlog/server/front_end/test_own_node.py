@@ -10,7 +10,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.machine.result import Kind
 from raftlog.node.limits import NodeLimits
 from statemachines.counter import Counter
-from tests.raftlog.server.services.test_gateway import outsider, own_node_at
+from tests.raftlog.server.services.gateways import outsider, own_node_at
 from tests.support.cluster import (
     additions,
     cluster_test,

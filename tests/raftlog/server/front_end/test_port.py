@@ -1,18 +1,18 @@
 """The port of a machine's front end: access control, and calls of the front end to its node."""
 
-import asyncio
 import ssl
 from contextlib import AsyncExitStack
 
 import pytest
 
-from raftlog import Machine, command, query
+from raftlog import Machine, command
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.certificates import Authority
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.node.limits import NodeLimits
 from raftlog.server import Address, BadOptions, CannotServe, ServeOptions, Server
 from raftlog.transport.tls import TlsFiles
+from tests.raftlog.server.front_end.support import Lines, exchange, port_of
 from tests.support.polling import until
 from tests.support.servers import HERE
 from tests.support.servers import options as node_options
@@ -20,68 +20,11 @@ from tests.support.servers import options as node_options
 pytestmark = pytest.mark.real
 
 
-class Lines(Machine):
-    """Lines of text, in order."""
-
-    tcp_front_end = "tests.raftlog.server.front_end.test_port:LinesFrontEnd"
-
-    lines: list[str]
-
-    def __init__(self) -> None:
-        self.lines = []
-
-    @command
-    def add(self, line: str) -> int:
-        self.lines.append(line)
-        return len(self.lines)
-
-    @query
-    def all(self) -> list[str]:
-        return self.lines
-
-
-class LinesFrontEnd:
-    """Adds what it is sent; an empty line asks for all."""
-
-    def __init__(self, node):
-        self.node = node
-
-    async def run(self):
-        """Nothing is due."""
-
-    async def serve(self, reader, writer):
-        while line := (await reader.readline()).decode().strip():
-            calls = [self.node.call(0, Lines.add, each) for each in line.split()]
-            await asyncio.gather(*reversed(calls))
-        await self.node.catch_up(0)
-        writer.write(" ".join(await self.node.call(0, Lines.all)).encode())
-        await writer.drain()
-
-
 def options(tmp_path, **more):
     (port,) = reserve_ports(1)
     initial = InitialCluster((f"127.0.0.1:{port}",), 1)
     more = {"machine": Lines, "listen": Address("127.0.0.1", port), "initial": initial, **more}
     return node_options(tmp_path / "data", front_end=HERE, **more)
-
-
-async def exchange(port, text, tls=None):
-    """What the front end answers."""
-    async with asyncio.timeout(120):
-        reader, writer = await asyncio.open_connection(
-            "127.0.0.1", port, ssl=tls, server_hostname="localhost" if tls else None
-        )
-        writer.write(text.encode())
-        try:
-            return (await reader.read()).decode()
-        except ConnectionError:
-            return ""
-        finally:
-            writer.close()
-
-
-def port_of(server, number=0):
-    return server._front_ends[number]._server.sockets[0].getsockname()[1]
 
 
 @pytest.mark.medium

@@ -2,15 +2,11 @@
 
 import io
 import json
-from contextlib import asynccontextmanager
 
-import aiohttp
 import pytest
 
 from raftlog import command, query
-from raftlog.core.versions import LEVEL
-from tests.support.polling import until
-from tests.support.servers import HERE, member
+from tests.raftlog.server.http.support import served
 from tests.support.varied import Store
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
@@ -26,15 +22,6 @@ class Faulty(Store):
     @query
     def places(self) -> dict[tuple[int, int], str]:
         return {(1, 2): "here"}
-
-
-@asynccontextmanager
-async def served(directory, machine, **more):
-    """Yield an HTTP session with a single node, once the cluster has all features."""
-    async with member(directory, machine, http=HERE, **more) as server:
-        await until(lambda: server.node.status().membership.versions.level == LEVEL, timeout=60)
-        async with aiohttp.ClientSession(f"http://{server.http_address}") as http:
-            yield http
 
 
 async def test_calls_have_names_and_errors_have_one_shape(tmp_path):

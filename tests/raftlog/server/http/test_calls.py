@@ -9,54 +9,9 @@ from uuid import UUID
 import aiohttp
 import pytest
 
-from raftlog import Context, Event, Machine, MachineError, command, query
 from raftlog.server.http.openapi import openapi
+from tests.raftlog.server.http.support import Shop
 from tests.support.servers import HERE, member
-
-
-class SoldOut(MachineError):
-    item: str
-
-
-class Sold(Event):
-    item: str
-    left: int
-
-
-class Shop(Machine, emits=[Sold]):
-    """Sells things."""
-
-    stock: dict[str, int]
-
-    def __init__(self):
-        self.stock = {}
-
-    @command(errors=[SoldOut])
-    def take(self, context: Context, item: str, count: int = 1) -> int:
-        """Take some of an item.
-
-        Returns what is left.
-        """
-        if self.stock.get(item, 0) < count:
-            raise SoldOut(item)
-        self.stock[item] -= count
-        context.emit(Sold(item, self.stock[item]), key=item)
-        return self.stock[item]
-
-    @command(aliases=["add"])
-    def put(self, item: str, count: int, *, by: UUID | None = None, note: bytes = b"") -> None:
-        """Bring some."""
-        self.stock[item] = self.stock.get(item, 0) + count
-
-    @query
-    def left(self, item: str) -> int:
-        """How many are there."""
-        return self.stock.get(item, 0)
-
-    @query
-    def spend(self) -> int:
-        """Breaks, as a defect would."""
-        raise ZeroDivisionError
 
 
 @asynccontextmanager

@@ -5,20 +5,8 @@ import asyncio
 import pytest
 
 from raftlog.machine.applying.command_runner import MaxDurations
-from raftlog.server.http.metrics import ServerMetrics, families
+from tests.raftlog.server.http.support import sample_values
 from tests.support.cluster import additions, cluster_test, node_of, read, submit, wait_for_leader
-
-
-def sample_values(node, **more):
-    """Every sample of a node, by its name and its labels' values."""
-    measures = node.measures()
-    now = ServerMetrics(
-        labels={}, serving=node.serving, node=measures, conditions=measures.conditions, **more
-    )
-    samples = [sample for each in families(now) for sample in each.samples]
-    return {
-        (sample.name.removeprefix("raftlog_"), *sample.labels.values()): sample.value for sample in samples
-    }
 
 
 @pytest.mark.medium

@@ -16,7 +16,7 @@ from statemachines.lock import Locks
 from statemachines.queue import Queue
 from statemachines.sql import Sql
 from statemachines.topics import Topics
-from tests.raftlog.server.http.test_call_runner import served
+from tests.raftlog.server.http.support import served
 from tests.support.varied import Store
 
 

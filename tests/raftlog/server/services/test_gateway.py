@@ -2,71 +2,21 @@
 
 import asyncio
 import json
-from types import SimpleNamespace
 
 import pytest
 
-from raftlog import Compacted, OwnNode, Position, shard_of_key
+from raftlog import Compacted, Position, shard_of_key
 from raftlog.pb import client_pb2 as pb
-from raftlog.server.services import CallRefused, Service
-from raftlog.server.services.dispatcher import Dispatcher
-from raftlog.server.services.gateway import Gateway
-from raftlog.testing.client_link import SimDialer
+from raftlog.server.services import CallRefused
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.link_state import EventsLink, FillLink, TableLink
-from statemachines.topics.links.messages import decode_batch
 from statemachines.topics.links.runner import LinkRunner
-from statemachines.topics.messages import Part
-from tests.integration.placement.test_moves import SMALL
-from tests.support.cluster import client_of, cluster_test
+from tests.raftlog.server.services.gateways import drain, keys_in, outsider, own_node_at, unary_at
+from tests.support.cluster import SMALL, client_of, cluster_test
 from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
-from tests.support.polling import until
-
-
-def gateway_of(world, host):
-    return Gateway(host.node, SimDialer(world.network, host.name))
-
-
-def unary_at(world, host):
-    service = Service(host.node, gateway=gateway_of(world, host))
-
-    async def call(machine, method, *words, key="", level=""):
-        call = pb.JsonCall(method=method, words=[word.encode() for word in words], idempotency_key=key)
-        request = pb.CallRequest(machine=machine, json=call, level=level)
-        return pb.CallReply.FromString(await service.call(request.SerializeToString()))
-
-    return call
-
-
-def own_node_at(world, host, group):
-    gateway = gateway_of(world, host)
-    context = SimpleNamespace(
-        directory=SimpleNamespace(node=host.id),
-        gateway=gateway,
-        dispatcher=Dispatcher(host.node, gateway=gateway),
-        front_end_warnings={},
-        front_end_gauges={},
-        front_end_figures={},
-        skipped_checks=host.node.skipped_checks,
-        log=lambda text, **fields: world.note(host.name, text, fields),
-    )
-    return OwnNode(context, lambda: host.node, None, group)
-
-
-async def outsider(world, group):
-    await until(lambda: all(host.node.machines.class_of(group) for host in world.hosts))
-    return next(host for host in world.hosts if host not in hosts_of(world, group))
-
-
-async def drain(world, *hosts):
-    """Move all replicas off these hosts, and allow the other hosts again."""
-    others = tuple(host.id for host in world.hosts if host not in hosts)
-    await change_placement(world, drain=tuple(host.id for host in hosts), undrain=others)
-    await wait_until_balanced(world)
 
 
 @cluster_test(nodes=5)
@@ -128,15 +78,6 @@ async def test_a_front_end_keeps_its_order_and_finds_events_that_only_an_old_rep
     await old.crash()
     with pytest.raises(Compacted):
         await store.events(0, Position(1))
-
-
-async def keys_in(client, topic):
-    [read] = await client.call(Topics.read, [Part(topic, 0, 0, 1 << 20)], 1 << 20)
-    return [
-        record.message.key.decode()
-        for data, batch, _ in committed_batches(read)
-        for record in decode_batch(0, data, batch)
-    ]
 
 
 @pytest.mark.medium

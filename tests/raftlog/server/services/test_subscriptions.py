@@ -23,7 +23,7 @@ from raftlog.transport.client.frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.struct_codec import BadFrame
-from tests.raftlog.node.applying.test_event_stream import StreamProcess
+from tests.raftlog.node.applying.support import StreamProcess
 from tests.raftlog.server.services.memory_link import MemoryConnection
 
 pytestmark = pytest.mark.virtual_time

@@ -14,24 +14,12 @@ from typing import IO
 
 import pytest
 
+from tests.statemachines.kv.cli.support import FAILED, INTERRUPTED, USAGE, kv
+from tests.statemachines.kv.cli.support import node as node
 from tests.support import ROOT
 from tests.support.processes import CommandResult, raftlog, serving_node
 
 pytestmark = pytest.mark.real
-
-FAILED, USAGE, UNREACHABLE, INTERRUPTED = 1, 2, 4, 130
-
-
-@pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The address of a cluster of one; each test has keys of its own."""
-    with serving_node(tmp_path_factory.mktemp("kv") / "n1") as address:
-        assert raftlog("init", address).code == 0
-        yield address
-
-
-def kv(node: str, *arguments: str | Path) -> CommandResult:
-    return raftlog("kv", *arguments, "--node", node)
 
 
 @pytest.mark.medium

@@ -11,7 +11,8 @@ import pytest
 from bench.etcd import EtcdNodes
 from raftlog import BlockingClient, encode_call
 from statemachines.kv import KeyValue
-from tests.statemachines.kv.cli.test_commands import FAILED, kv, node  # noqa: F401
+from tests.statemachines.kv.cli.support import FAILED, kv
+from tests.statemachines.kv.cli.support import node as node
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 
@@ -21,7 +22,7 @@ def contents(address: str, prefix: str) -> dict[str, bytes]:
         return {item.key: item.value for item in client.call(KeyValue.scan, prefix).items}
 
 
-def test_an_export_restores_values_and_ttls(node: str, tmp_path: Path) -> None:  # noqa: F811
+def test_an_export_restores_values_and_ttls(node: str, tmp_path: Path) -> None:
     largest = bytes((1 << 20) - len(encode_call(KeyValue.put, "own/z", bytes(1 << 19))) + (1 << 19))
     with BlockingClient([node]) as client:
         client.call_many(KeyValue.put, [("own/a", b"\xff"), ("own/ü", b""), ("own/z", largest)])
@@ -44,7 +45,7 @@ def test_a_failed_export_keeps_the_old_file(tmp_path: Path) -> None:
     assert (list(tmp_path.iterdir()), file.read_text()) == ([file], "old")
 
 
-def test_keys_that_do_not_fit_are_named_and_change_nothing(node: str, tmp_path: Path) -> None:  # noqa: F811
+def test_keys_that_do_not_fit_are_named_and_change_nothing(node: str, tmp_path: Path) -> None:
     pairs = {b"bad/fine": b"1", b"bad/\xff": b"1", b"bad/" + b"k" * 2000: b"1", b"bad/large": bytes(1 << 20)}
     kvs = [
         {"key": base64.b64encode(key).decode(), "value": base64.b64encode(value).decode()}
@@ -62,7 +63,7 @@ def test_keys_that_do_not_fit_are_named_and_change_nothing(node: str, tmp_path: 
 
 
 @pytest.mark.medium
-def test_a_bare_list_is_read_as_the_caller_says(node: str, tmp_path: Path) -> None:  # noqa: F811
+def test_a_bare_list_is_read_as_the_caller_says(node: str, tmp_path: Path) -> None:
     (file := tmp_path / "list.json").write_text('[{"key":"bare/x","value":"ZERO"}]')
     assert (kv(node, "import", file).code, contents(node, "bare/")) == (FAILED, {})
     for flag, value in (("--plain", b"ZERO"), ("--base64", b"dDN")):
@@ -71,7 +72,7 @@ def test_a_bare_list_is_read_as_the_caller_says(node: str, tmp_path: Path) -> No
 
 @pytest.mark.slow
 @pytest.mark.skipif(not (shutil.which("etcd") and shutil.which("etcdctl")), reason="needs etcd and etcdctl")
-def test_the_data_of_a_real_etcd_compares_equal(node: str, tmp_path: Path) -> None:  # noqa: F811
+def test_the_data_of_a_real_etcd_compares_equal(node: str, tmp_path: Path) -> None:
     data = {"etcd/bytes": bytes(range(256)), "etcd/größe 1": "wörld".encode(), "etcd/large": b"x" * 900_000}
     with EtcdNodes(tmp_path) as etcd:
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.statemachines.sql.dbapi.test_connection import outcome
 from tests.statemachines.sql.in_process_client import LocalClient, connect
+from tests.statemachines.sql.support import outcome
 
 ATOMS = (
     "'a'", "'A'", "'a%'", "'%'", "'it''s like'", "a", "t.a", '"like"', "t.like", "end", "by", "null", "1", "1e+0", ".5",

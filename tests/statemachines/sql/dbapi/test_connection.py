@@ -3,12 +3,12 @@
 import sqlite3
 from pathlib import Path
 from random import Random
-from typing import Any
 
 import pytest
 
 from statemachines.sql import dbapi
 from tests.statemachines.sql.in_process_client import LocalClient, connect
+from tests.statemachines.sql.support import outcome
 
 TABLES = """
     create table a (id integer primary key, n integer unique, t text);
@@ -43,17 +43,6 @@ STATEMENTS = (
     "  -- nothing",
     "(select 1)",
 )
-
-
-def outcome(connection: Any, sql: str) -> Any:
-    cursor = connection.cursor()
-    try:
-        cursor.execute(sql)
-        done = cursor.fetchall(), [name for name, *_ in cursor.description or ()], cursor.rowcount
-        done += (cursor.lastrowid if cursor.rowcount > 0 and sql.startswith("insert") else None,)
-    except sqlite3.Error as error:
-        done = type(error).__name__ if type(error) is not dbapi.Conflict else "OperationalError", str(error)
-    return done, connection.in_transaction
 
 
 @pytest.mark.medium

@@ -10,8 +10,8 @@ import pytest
 
 from raftlog import Context
 from tests.statemachines.sql import in_process_client
-from tests.statemachines.sql.dbapi.test_connection import outcome
 from tests.statemachines.sql.in_process_client import LocalClient, connect
+from tests.statemachines.sql.support import outcome
 
 SCHEMA = """
     create table t (n);

@@ -16,7 +16,7 @@ from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.locator import class_of
 from statemachines.topics.transactions import Claim
 from tests.integration.spreading.copier import running
-from tests.raftlog.server.services.test_gateway import own_node_at
+from tests.raftlog.server.services.gateways import own_node_at
 from tests.statemachines.topics.record_batches import keyed, read_records
 from tests.support.cluster import cluster_test, follower_of, leader_of, run_cluster
 from tests.support.placement import add_attached

@@ -15,23 +15,19 @@ from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.transaction_requests import TransactionRequests
-from tests.statemachines.topics.raw_client import Connection
+from tests.statemachines.topics.raw_client import (
+    CREATE,
+    FETCH,
+    METADATA,
+    PRODUCE,
+    VERSIONS,
+    Connection,
+    fetch,
+    produce,
+)
 from tests.statemachines.topics.record_batches import batch
 
 pytestmark = pytest.mark.real
-
-PRODUCE, FETCH, METADATA, COORDINATOR, VERSIONS, CREATE = 0, 1, 3, 10, 18, 19
-
-
-def produce(connection, topic, records):
-    topics = [{"name": topic, "partitions": [{"partition": 0, "records": records}]}]
-    (answer,) = connection.ask(PRODUCE, 8, {"acks": -1, "topics": topics})["topics"]
-    return answer["partitions"][0]
-
-
-def fetch(topic, offset=0, most=1 << 20):
-    part = {"partition": 0, "offset": offset, "max_bytes": most}
-    return {"max_bytes": most, "topics": [{"name": topic, "partitions": [part]}]}
 
 
 def serves(address, topic="still"):

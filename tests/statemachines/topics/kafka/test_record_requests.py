@@ -21,8 +21,8 @@ from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_requests import TransactionAdmin
 from statemachines.topics.records import prepare_batch
-from tests.raftlog.server.services.test_gateway import own_node_at
-from tests.statemachines.topics.kafka.test_fetch_sessions import FETCH, Node
+from tests.raftlog.server.services.gateways import own_node_at
+from tests.statemachines.topics.kafka.support import FETCH, Node
 from tests.statemachines.topics.machines import new_topics
 from tests.statemachines.topics.raw_client import through_wire
 from tests.statemachines.topics.record_batches import batch, keyed, read_records

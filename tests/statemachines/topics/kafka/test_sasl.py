@@ -11,7 +11,7 @@ from raftlog.server.access import fingerprint
 from raftlog.transport.tls import TlsFiles
 from statemachines.topics import Topics
 from statemachines.topics.errors import Code
-from tests.raftlog.server.front_end.test_port import port_of
+from tests.raftlog.server.front_end.support import port_of
 from tests.statemachines.topics.raw_client import Connection
 from tests.support.servers import HERE, member_of_all
 

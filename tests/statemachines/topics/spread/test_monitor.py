@@ -21,7 +21,7 @@ from statemachines.topics import Topics
 from statemachines.topics.outboxes import Leader, RecordGroupView
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.monitor import InstructionAge
-from tests.raftlog.server.access.test_access_control import client_of, http_of, write_list
+from tests.raftlog.server.access.support import client_of, http_of, write_list
 from tests.statemachines.topics.record_batches import batch
 from tests.support.polling import until
 from tests.support.processes import process

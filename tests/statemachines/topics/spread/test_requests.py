@@ -23,8 +23,8 @@ from statemachines.topics.outboxes import Leader, transaction_subject
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.integration.spreading.copier import TRANSACTIONAL, running
-from tests.raftlog.server.services.test_gateway import own_node_at
-from tests.statemachines.topics.kafka.test_fetch_sessions import FETCH
+from tests.raftlog.server.services.gateways import own_node_at
+from tests.statemachines.topics.kafka.support import FETCH
 from tests.statemachines.topics.raw_client import through_wire
 from tests.statemachines.topics.record_batches import batch
 from tests.support.cluster import cluster_test, leader_of, run_cluster

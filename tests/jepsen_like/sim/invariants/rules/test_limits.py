@@ -10,7 +10,7 @@ from raftlog.core.ids import NOTHING, EntryId, Index
 from raftlog.core.leadership.progress import Mode
 from raftlog.core.message import AppendAccepted, AppendRejected, AppendRequest
 from raftlog.core.settings import Settings
-from tests.jepsen_like.sim.invariants.rules.test_responses import message, progress, rules_and_view
+from tests.jepsen_like.sim.invariants.rules.support import message, progress, rules_and_view
 from tests.raftlog.core.core_factory import GROUP, N1
 
 SIZE = 100

@@ -1,41 +1,23 @@
 """The simulator's checks of single replies between nodes report wrong replies, and accept right ones."""
 
-from typing import Any
-
 import pytest
 
 from jepsen_like.sim.invariants import Violation
-from jepsen_like.sim.invariants.core_view import CoreView
-from jepsen_like.sim.invariants.rules.responses import ResponseRules
 from jepsen_like.sim.notation import entry
 from raftlog.core.ids import EntryId, NodeId
-from raftlog.core.leadership.progress import Mode, Progress
+from raftlog.core.leadership.progress import Mode
 from raftlog.core.message import (
     AppendAccepted,
     AppendRejected,
     AppendRequest,
-    Envelope,
     PreVoteRequest,
     PreVoteResponse,
     SnapshotOffer,
     VoteRequest,
     VoteResponse,
 )
-from tests.raftlog.core.core_factory import GROUP, N1, N2, node
-
-
-def rules_and_view(*, leads: bool = False) -> tuple[ResponseRules, CoreView]:
-    """Node 1 in term 2 with the log 1@1 2@1 3@2, of which two entries are committed, and the rules that check it."""
-    core = node(leads=leads)
-    core.state.votes_refused_until = 0
-    answers = ResponseRules()
-    answers.started(N1, CoreView(core))
-    return answers, CoreView(core)
-
-
-def message(kind: type[Envelope], *, to: NodeId = N2, term: int = 2, **fields: Any) -> Any:
-    sender = N1 if to == N2 else N2
-    return kind(group=GROUP, sender=sender, to=to, term=term, **fields)
+from tests.jepsen_like.sim.invariants.rules.support import message, progress, rules_and_view
+from tests.raftlog.core.core_factory import GROUP, N1
 
 
 def test_a_vote_is_refused_for_a_reason() -> None:
@@ -95,12 +77,6 @@ def test_an_append_that_continues_the_committed_log_is_not_rejected() -> None:
     answers.before_message(message(AppendRequest, to=N1, prev=prev, entries=(), commit=0))
     with pytest.raises(Violation, match="R14: n1 rejects what follows"):
         answers.message_made(message(AppendRejected, prev=prev, hint=EntryId(1, 1)))
-
-
-def progress(view: CoreView) -> Progress:
-    """Node 1's progress of node 2."""
-    assert view.progress is not None, "it leads"
-    return view.progress[N2]
 
 
 def test_nothing_is_sent_again_without_an_answer() -> None:
