@@ -7,7 +7,7 @@ import pytest
 from raftlog import Machine, command
 from raftlog.machine.applying.stray_values import StrayValues
 from raftlog.machine.result import Kind
-from tests.raftlog.machine.applying.records import Node, Order, Price, Row
+from tests.raftlog.machine.applying.records import CheckedReplica, Order, Price, Row
 
 
 class Totals(TypedDict):
@@ -61,7 +61,7 @@ class Ledger(Machine):
     ],
 )
 def test_a_stray_value_fails_the_command_and_is_undone(statement, ending):
-    before = (node := Node(Ledger)).snapshot()
+    before = (node := CheckedReplica(Ledger)).snapshot()
     assert node.call(Ledger.spread, statement, ending).kind is Kind.FAULT
     assert node.snapshot() == before
 
@@ -71,14 +71,16 @@ def test_a_stray_value_fails_the_command_and_is_undone(statement, ending):
     "value, left, text", [("x", 2.75, "has no known earlier"), ("str(x)", "2.75", "has no known earlier")]
 )
 def test_a_fault_reports_values_outside_the_sample(ending, value, left, text):
-    (node := Node(Ledger)).call(Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", ending)
+    (node := CheckedReplica(Ledger)).call(
+        Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", ending
+    )
     assert (node.state.many[20].tax, node.state.total) == (left, 8)
     with pytest.raises((TypeError, KeyError), match=rf"Ledger.many\[20\].tax {text}"):
         raise node.faults[0].cause
 
 
 def test_each_command_has_its_own_sample():
-    node = Node(Ledger)
+    node = CheckedReplica(Ledger)
     node.call(Ledger.spread, "self.total = 8", "scratch")
     node.call(Ledger.spread, "self.total = x; self.long += [x, 1]", "scratch")
     assert (node.state.total, node.state.long[39:]) == (8, [39, 1])
@@ -86,13 +88,13 @@ def test_each_command_has_its_own_sample():
 
 def test_a_correct_command_needs_no_search_and_is_not_blamed_for_older_values(monkeypatch):
     monkeypatch.delattr(StrayValues, "remove")
-    node = Node(Ledger)
+    node = CheckedReplica(Ledger)
     node.state.total = node.state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "self.long.append(round(x))", "scratch").kind is Kind.OK
 
 
 def test_a_fault_keeps_what_earlier_commands_have_stored():
-    state = (node := Node(Ledger)).state
+    state = (node := CheckedReplica(Ledger)).state
     state.many, state.members = {0.5: Row(), **state.many}, {0.5, *range(40)}
     state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "pass", "crash").kind is Kind.FAULT
