@@ -135,9 +135,7 @@ def define(annotation):
     """Return a state machine for a type, and the subjects of the warnings for its command."""
     with warnings.catch_warnings(record=True, action="always") as caught:
         kind = machine_for(annotation)
-    assert all(
-        each.category is ConverterWarning and each.filename.endswith("test_codec.py") for each in caught
-    )
+    assert all(each.category is ConverterWarning and each.filename.endswith("support.py") for each in caught)
     subjects = [str(each.message).partition(" may convert")[0] for each in caught]
     return kind, [subject for subject in subjects if "Box.reject" not in subject]
 
