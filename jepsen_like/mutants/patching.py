@@ -41,12 +41,12 @@ def _mutated(mutant: Mutant) -> list[tuple[FunctionType, CodeType]]:
     for edit in mutant.edits:
         edits.setdefault(edit.where, []).append(edit)
     return [
-        (function := _function(where), _rewritten(function, mutant.name, function_edits))
+        (function := resolve_function(where), _rewritten(function, mutant.name, function_edits))
         for where, function_edits in edits.items()
     ]
 
 
-def _function(where: str) -> FunctionType:
+def resolve_function(where: str) -> FunctionType:
     """Resolve `package.module:Class.function` to the plain function, unwrapping properties and decorators."""
     module, _, path = where.partition(":")
     try:
