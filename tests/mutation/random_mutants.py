@@ -43,7 +43,7 @@ class Switches(ast.NodeTransformer):
     def rewrite(self, module_name: str, pattern: str) -> Iterator[Mutant]:
         """Yield the edits of a module's functions whose qualified names match `pattern`."""
         module = importlib.import_module(module_name)
-        vars(module)["_choose"] = self._choose
+        vars(module)["_mutated_value"] = self._choose
         for name in filter(re.compile(pattern).search, _functions(ast.parse(inspect.getsource(module)))):
             self._function, where = name, f"{module_name}:{name}"
             old = textwrap.dedent(inspect.getsource(resolve_function(where)))
@@ -89,7 +89,9 @@ class Switches(ast.NodeTransformer):
         while name in self.names:
             name += " again"
         self.names.append(name)
-        return ast.Call(ast.Name("_choose"), [ast.Constant(len(self.names) - 1), original, mutated], [])
+        return ast.Call(
+            ast.Name("_mutated_value"), [ast.Constant(len(self.names) - 1), original, mutated], []
+        )
 
 
 def _functions(scope: ast.Module | ast.ClassDef) -> Iterator[str]:
@@ -175,7 +177,7 @@ def main() -> int:
     mutants = [name for name in ranked if re.search(options.only, name)][: options.count]
     print(f"{len(mutants)} of {len(ranked)} possible mutants")
     with planted(*edits):
-        arguments = ["-q", "--tb=no", "-m", "not (real or slow or accept)", *options.tests]
+        arguments = ["-q", "--tb=no", "--assert=plain", "-m", "not (real or slow or accept)", *options.tests]
         return pytest.main(arguments, [Campaign(switches, sorted(mutants), options.seconds)])
 
 

@@ -1,5 +1,7 @@
 """Which witnesses a leader accepts for a read, and when a follower confirms its leader."""
 
+from itertools import combinations_with_replacement
+
 import pytest
 from msgspec.structs import replace
 
@@ -20,7 +22,7 @@ def named(*nodes: int) -> Witnesses:
 def commit_log(core: Raft) -> None:
     ready, last = core.ready(), core.state.log.last
     core.storage_done(ready.hard_state, last, 0)
-    for peer in (N2, N3):
+    for peer in core.state.peers:
         core.step(AppendAccepted(group=GROUP, sender=peer, to=N1, term=2, match=last.index), 0)
     assert core.state.committed == last.index
 
@@ -43,21 +45,27 @@ def follower() -> Raft:
     return core
 
 
-def test_a_leader_offers_the_other_voters() -> None:
-    assert leader("add=n4").role.offer_witnesses() == named(2, 3)
-
-
-def test_only_other_voters_count() -> None:
-    core = leader("add=n4")
-    assert core.role.witnessed_index(named(3)) == core.state.committed
-    assert core.role.witnessed_index(named(1, 4, 9)) is None
-    assert core.role.witnessed_index(named()) is None
-
-
-def test_a_voter_counts_once() -> None:
-    core = leader("add=n4", "promote=n4")
-    assert core.role.witnessed_index(named(2, 4)) == core.state.committed
-    assert core.role.witnessed_index(named(2, 2)) is None
+def test_witnesses_count_if_they_complete_a_majority_of_a_committed_membership() -> None:
+    core = leader("add=n4", "add=n5", "add=n6")
+    steps = (
+        "promote=n4",
+        "promote=n5",
+        "promote=n6 remove=n2",
+        "remove=n3 remove=n4",
+        "remove=n5",
+        "remove=n6",
+    )
+    for words in steps:
+        core.propose_membership(changes(words.split()), 0, force=True)
+        while core.state.committed < core.state.log.last.index:
+            assert core.role.offer_witnesses() is core.role.witnessed_index(named(*range(7))) is None
+            commit_log(core)
+        voters, committed = core.state.membership.voters, core.state.committed
+        core.propose_no_op(b"", 0)
+        assert core.role.offer_witnesses() == (named(*voters[1:]) if voters[1:] else None)
+        for nodes in combinations_with_replacement(range(1, 8), 3):
+            is_majority = 2 * len({N1, *nodes} & {*voters}) > len(voters)
+            assert core.role.witnessed_index(named(*nodes)) == (committed if is_majority else None)
 
 
 @pytest.mark.parametrize(
@@ -74,12 +82,11 @@ def test_no_witnesses_count_before_the_first_commit_of_the_term() -> None:
     assert core.role.witnessed_index(named(2, 3)) is None
 
 
-@pytest.mark.parametrize("words", ["remove=n3", "remove=n2 remove=n3"])
-def test_no_witnesses_count_during_a_membership_change(words: str) -> None:
+def test_no_witnesses_count_in_a_committed_joint_membership() -> None:
     core = leader()
-    core.propose_membership(changes(words.split()), 0, force=True)
-    assert core.role.offer_witnesses() is None
-    assert core.role.witnessed_index(named(2, 3)) is None
+    core.propose_membership(changes(["remove=n2", "remove=n3"]), 0, force=True)
+    core.state.committed = core.state.log.last.index
+    assert core.role.offer_witnesses() is core.role.witnessed_index(named(2, 3)) is None
 
 
 def test_only_a_follower_with_a_leader_confirms() -> None:

@@ -3,18 +3,19 @@
 import asyncio
 from collections import defaultdict
 from contextlib import asynccontextmanager
+from itertools import product
 from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 from msgspec.structs import replace
 
 from raftlog import CallFailed, Client, Level
-from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES
-from raftlog.client.probes import IDLE_SECONDS
+from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES, WitnessedReads
+from raftlog.client.probes import IDLE_SECONDS, ProbeStream
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
@@ -54,11 +55,12 @@ def followers(world):
     return [host for host in world.hosts if host is not leader_of(world)]
 
 
-async def depose_unnoticed(world):
-    """Let the other nodes elect a leader, while the old leader goes on believing that it leads."""
-    old, others = leader_of(world), followers(world)
+async def depose_unnoticed(world, loyal=()):
+    """Let the other nodes elect a leader, while the old leader and its `loyal` followers notice nothing."""
+    old, others = leader_of(world), [host for host in followers(world) if host not in loyal]
     node_of(old).replica(0).raft.role._in_contact = lambda node: True
-    world.network.isolate(old.name, [host.name for host in others])
+    for each in (old, *loyal):
+        world.network.isolate(each.name, [host.name for host in others])
     return await wait_for_leader(world, among=others)
 
 
@@ -128,33 +130,78 @@ async def test_a_crowded_leader_makes_no_offer(world):
         assert not client._running_router()._probes._streams
 
 
-@pytest.mark.parametrize("field", ["cluster_id", "group", "node", "term", "leader"])
-def test_only_the_exact_confirmation_counts(field):
+@cluster_test(nodes=5, **OPTIONS)
+async def test_a_round_needs_the_exact_confirmation_of_each_witness(world):
+    def reports_of(witness):
+        """Return the right report, and then wrong reports."""
+        right = node_of(world.hosts[witness.confirmation.node - 1]).report_leader(0)
+        wrong = [replace(right.confirmation, **{field: 99}) for field in ("group", "node", "term", "leader")]
+        wrong += [None, *(each.confirmation for each in choice.witnesses if each is not witness)]
+        return [
+            right,
+            None,
+            replace(right, cluster_id=99),
+            *(replace(right, confirmation=each) for each in wrong),
+        ]
+
+    def begin(begin_round):
+        reads.choice = choice
+        for witness in choice.witnesses:
+            witness.stream.is_responsive = True
+        return begin_round()
+
+    with patch.object(
+        WitnessedReads, "begin_round", autospec=True, side_effect=WitnessedReads.begin_round
+    ) as spy:
+        async with reader_of(world):
+            (reads,) = spy.call_args.args
+            choice = reads.choice
+    for number, reports in enumerate(product(*map(reports_of, choice.witnesses))):
+        for order in ((0, 1), (1, 0)):
+            with patch.object(ProbeStream, "ask") as ask:
+                round_ = begin(reads.begin_round)
+            for position in order:
+                assert not round_.is_confirmed
+                ask.call_args_list[position].args[1](reports[position])
+            assert round_.is_confirmed is (reads.choice is choice) is (number == 0)
+        links = [SimpleNamespace(receive=Mock(return_value=report)) for report in reports]
+        with patch.object(ProbeStream, "ask_blocking", side_effect=[*links, links[0], None]):
+            assert begin(reads.begin_blocking_round).wait() is (number == 0)
+            assert begin(reads.begin_blocking_round) is None
+        assert [link.receive.call_count for link in links] == [2, 1], "only `receive` releases a link"
+
+
+@pytest.mark.parametrize("nodes, is_silent", list(product((3, 5), (False, True))))
+def test_the_results_of_a_deposed_leader_are_discarded(nodes, is_silent):
     async def scenario(world):
         async with reader_of(world) as client:
-            node = node_of(*probed_hosts(world, client))
-            report = node.report_leader(0)
-            change = {field: 99}
-            if field != "cluster_id":
-                change = {"confirmation": replace(report.confirmation, **change)}
-            with patch.object(node, "report_leader", return_value=replace(report, **change)):
-                assert await trips(world, client) == 3
+            counts = node_of(leader_of(world)).replica(0).counts
+            informed, *loyal = probed_hosts(world, client)
+            async with client_of(world, "writer", [await depose_unnoticed(world, loyal)]) as writer:
+                await writer.call(KeyValue.put, "key", b"new")
+            world.network.slow(informed.name, "reader", 400_000 if is_silent else 20_000)
+            before = counts.witnessed_reads
+            levels = Level.LOCAL, Level.LINEARIZABLE, Level.LINEARIZABLE, Level.LEASE, Level.LINEARIZABLE
+            reading = asyncio.gather(*(client.at(level).call(KeyValue.get, "key") for level in levels))
+            await asyncio.sleep(0.5)
+            assert counts.witnessed_reads == before + 2
+            world.network.heal()
+            assert [found.value for found in await reading] == [b"old", *[b"new"] * 4]
 
-    run_cluster(scenario, **OPTIONS)
+    run_cluster(scenario, nodes=nodes, **OPTIONS)
 
 
 @cluster_test(**OPTIONS)
-async def test_the_result_of_a_deposed_leader_is_discarded(world):
-    async with reader_of(world) as client:
-        counts = node_of(leader_of(world)).replica(0).counts
-        async with client_of(world, "writer", [await depose_unnoticed(world)]) as writer:
-            await writer.call(KeyValue.put, "key", b"new")
-        before = counts.witnessed_reads
-        reading = asyncio.create_task(client.call(KeyValue.get, "key"))
-        await asyncio.sleep(0.5)
-        assert counts.witnessed_reads == before + 1
-        world.network.heal()
+async def test_a_read_waits_until_the_leader_has_applied_what_is_committed(world):
+    async with reader_of(world) as client, client_of(world, "writer", [leader_of(world)]) as writer:
+        await writer.call(KeyValue.put, "key", b"old")
+        with patch.object(node_of(leader_of(world)).replica(0).state, "apply", return_value=False):
+            writing = asyncio.create_task(writer.call(KeyValue.put, "key", b"new"))
+            await asyncio.sleep(0.2)
+            reading = asyncio.create_task(client.call(KeyValue.get, "key"))
+            await asyncio.sleep(0.1)
         assert (await reading).value == b"new"
+        await writing
 
 
 @pytest.fixture

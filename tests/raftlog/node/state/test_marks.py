@@ -1,14 +1,20 @@
 """The log's digests stop a replay in other surroundings, also on a node that has no records of its own."""
 
 import asyncio
+from random import Random
+from types import SimpleNamespace as Fake
 
 import pytest
 
+from raftlog.core.deployment import MARK, Code, CodeReport, Deployment, Marked, Record, encode_record
+from raftlog.core.entry import EntryKind
 from raftlog.core.ids import META_GROUP
 from raftlog.core.membership_change import AddLearner
-from raftlog.node.state.marks import MARK_INTERVAL
+from raftlog.node.state.marks import MARK_INTERVAL, Marks
 from tests.raftlog.node.deploying.support import ENVIRONMENT, own_fees, pay, till_test, wait_until_ready
 from tests.support.cluster import as_member, follower_of, leader_of, node_of, wait_for_equal_states
+from tests.support.codes import code_named
+from tests.support.fake_leader import FakeLeader
 from tests.support.polling import until
 
 
@@ -66,3 +72,94 @@ async def test_a_replica_that_diverges_while_it_serves_is_repaired_whatever_its_
     await asyncio.sleep(MARK_INTERVAL / 1e6 + 10)
     await wait_until_ready(follower)
     assert (replica.applier.machine.taxes, own_fees(follower)) == (0, [1, 1])
+
+
+def marks_of(leader, deployment, *, size=0, last=0, is_founder=True, verify_to=0):
+    """Return the marks of a replica whose log ended at `last` when it started, and its fake apply queue."""
+    applier = Fake(group=0, deployment=deployment, marked=None, checks_code=True, checks_digests_after=0)
+    applier.class_versions, queue = Fake(newest=None), Fake(applier=applier, applied=0)
+    applier.gate = applier
+    context = Fake(surroundings=lambda _: {}, wal=Fake(snapshots=Fake(newest={}.get)))
+    context.schedule_full_run = context.schedule_full_run_at = lambda *_: None
+    first = Fake(index=0 if is_founder else 5, membership=leader.state.membership)
+    replay, recovered = (
+        Fake(verify_to=verify_to, queries_write=False),
+        Fake(last=last, base=Fake(membership=first)),
+    )
+    return Marks(context, leader, queue, replay, Fake(bytes_since_snapshot=size), recovered), queue
+
+
+def due_digests(leader, reports, index, *, is_late):
+    votes = {
+        node: each.marked for node, each in reports.items() if each.marked and each.marked.index == index
+    }
+    if 1 in votes and leader.is_quorum([node for node in votes if votes[node] == votes[1]]):
+        return votes[1]
+    excused = leader.silent | {node for node, each in reports.items() if not each.has_state}
+    if not is_late and (1 not in votes or {*leader.state.membership.voters} - excused - {*votes}):
+        return None
+    opinions = {votes[node] for node in votes if reports[node].is_verified} or {*votes.values()}
+    for common in (opinions, {Marked(index, each.results) for each in opinions}):
+        if len(common) == 1 and 1 in votes:
+            return common.pop()
+    return Marked(index)
+
+
+def test_a_record_has_only_digests_with_a_quorum_or_without_dissent():
+    for seed in range(1500):
+        leader = FakeLeader(random := Random(seed))
+        marks, _ = marks_of(leader, None)
+        index, reports = marks.append_mark(0).index, {}
+        for node in random.sample(range(1, 7), random.randint(3, 6)):
+            old, results, state, serializer, lacks_state, is_busy = (
+                int(random.random() < 0.15) for _ in range(6)
+            )
+            marked = None if lacks_state or is_busy else Marked(index - old, results, state, serializer)
+            reports[node] = CodeReport(
+                0, 2, has_state=not lacks_state, is_verified=random.random() < 0.6, marked=marked
+            )
+        leader.state.term, now = random.choice((2, 2, 2, 4)), random.choice((1, MARK_INTERVAL))
+        due = leader.state.term == 2 and due_digests(leader, reports, index, is_late=now > 1)
+        for _ in range(2):
+            marks.lead(reports, now)
+        assert leader.actions[1:] == ([encode_record(Record(due, ()))] if due else []), seed
+
+
+def test_a_replica_in_doubt_serves_only_commands_whose_digests_it_has_compared():
+    for seed in range(1000):
+        choose = (random := Random(seed)).choice
+        code, surroundings = (
+            choose([code_named("Own")] * 5 + [Code("ready-made")]),
+            choose(((), (("a", "1"),))),
+        )
+        start = {"last": choose((0, 9)), "is_founder": choose((True, False)), "verify_to": choose((0, 3))}
+        size = choose((0, 1 << 40))
+        marks, queue = marks_of(FakeLeader(random), Deployment(code, 1, 0, surroundings), size=size, **start)
+        is_in_doubt = code.id and (surroundings or not (start["last"] or start["is_founder"]))
+        unchecked, mark, is_digested, caught_up_at = [], 0, False, None
+        for index in range(1, 16):
+            queue.applied, entry = index, Fake(kind=EntryKind.NO_OP, term=1, index=index, payload=b"")
+            match choose(["command", "mark", "record"] * 3 + ["catch up", "snapshot"]):
+                case "command":
+                    entry.kind = EntryKind.COMMANDS
+                    unchecked += [caught_up_at or index] * (index > start["verify_to"])
+                case "mark":
+                    entry.payload, mark, queue.applier.marked = MARK, index, Marked(index)
+                    is_digested = not size or bool(caught_up_at and is_in_doubt)
+                    assert queue.applier.digests_mark(index) == is_digested, seed
+                case "record":
+                    logged = Marked(choose((mark, mark, index)), 1, choose((None, 1, 1)))
+                    entry.payload = encode_record(Record(logged, surroundings))
+                    if logged.index == mark and (is_digested or logged.state is None):
+                        unchecked = [each for each in unchecked if each > mark]
+                case "catch up":
+                    caught_up_at = caught_up_at or index
+                case "snapshot":
+                    marks.on_replaced()
+                    unchecked, caught_up_at = [], None
+            marks.note_commands([Fake(entry=entry)], 1)
+            marks.on_no_op(entry, has_caught_up=bool(caught_up_at))
+            marks.note_progress(has_caught_up=bool(caught_up_at))
+            is_in_doubt = is_in_doubt and bool(unchecked or not caught_up_at)
+            assert marks.is_verified == (not (is_in_doubt and unchecked)), seed
+            assert (marks.wants_record, marks.own) == (bool(is_in_doubt and caught_up_at), None), seed

@@ -1,0 +1,153 @@
+"""A standby hands its class only a state that is known to be the acknowledged state."""
+
+import asyncio
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+
+from raftlog import Context, Machine, command
+from raftlog.core.deployment import MARK, Record, Stage, encode_record
+from raftlog.node.applying.event_stream import EventStream
+from raftlog.node.state.marks import Marks
+from raftlog.node.state.replay_check import ReplayCheck
+from tests.raftlog.node.deploying.support import (
+    Dearer,
+    Paid,
+    Reworded,
+    Till,
+    crash_all,
+    deployer_of,
+    fees,
+    own_fees,
+    pay,
+    restart,
+    till_test,
+    wait_until_in_force,
+)
+from tests.support.cluster import (
+    leader_of,
+    machine_of,
+    node_of,
+)
+from tests.support.polling import until
+
+
+class Taxing(Till):
+    """Other code with the same results, and another state."""
+
+    name = "Till"
+
+    @command
+    def pay(self, context: Context) -> int:
+        self.taxes += 7
+        return super().pay(context)
+
+
+class Deduplicating(Machine, emits=[Paid]):
+    name = "Till"
+    fees: set[int]
+    taxes: int = 0
+
+    def __init__(self) -> None:
+        self.fees = set()
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+@till_test()
+async def test_helpers_that_differ_from_the_leader_do_not_outvote_it(world, monkeypatch, is_large):
+    if is_large:  # the leader's digests then come after the helpers' digests
+        await_digest = Marks._await_digest
+
+        async def await_slow_digest(*arguments):
+            await asyncio.sleep(1)
+            await await_digest(*arguments)
+
+        monkeypatch.setattr("raftlog.node.state.marks.SMALL_STATE", -1)
+        monkeypatch.setattr(Marks, "_await_digest", await_slow_digest)
+    first, second = followers = [host for host in world.hosts if host is not leader_of(world)]
+    for host in followers:
+        host.codes.stored = dict.fromkeys(host.codes.stored, Taxing)
+    await restart(world, Dearer, first)
+    await second.stop()
+    await pay(world)
+    await second.start()
+    await wait_until_in_force(*followers)
+    assert [(own_fees(host), machine_of(host).taxes) for host in followers] == [([1], 0)] * 2
+
+
+@pytest.mark.parametrize(
+    "steps, own_records, machine, serves",
+    [
+        ("pay", "all", Reworded, True),
+        ("pay", "all", Taxing, False),
+        ("pay", "results", Reworded, False),
+        ("pay mark record", "none", Reworded, True),
+        ("pay mark record", "none", Taxing, False),
+        ("pay mark record pay", "none", Reworded, False),
+        ("pay mark pay no-op record", "none", Reworded, False),
+        ("pay mark record-without-state", "none", Reworded, False),
+        ("pay mark record-without-results", "none", Reworded, False),
+        ("pay snapshot", "none", Reworded, True),
+        ("pay pay snapshot", "none", Deduplicating, False),
+    ],
+)
+@till_test(nodes=1)
+async def test_without_any_old_code_only_a_verified_replay_serves(
+    world, monkeypatch, steps, own_records, machine, serves
+):
+    (host,) = world.hosts
+    replica, paid = node_of(host).replica(0), []
+    if own_records == "results":
+        monkeypatch.setattr(ReplayCheck, "record_state", lambda *_: None)
+    elif own_records == "none":
+        monkeypatch.setattr(ReplayCheck, "expected_after", lambda *_: None)
+    for step in steps.split():
+        match step.split("-without-"):
+            case ["pay"]:
+                paid += await pay(world)
+            case ["snapshot"]:
+                replica.state.snapshot_schedule.request()
+            case ["record", *unknown]:
+                record = Record(replace(replica.state.marks.own, **dict.fromkeys(unknown)), ())
+                replica.raft.propose_no_op(encode_record(record), world.clock.monotonic())
+            case _:
+                replica.raft.propose_no_op(MARK if step == "mark" else b"", world.clock.monotonic())
+        replica.context.schedule_full_run()
+        await asyncio.sleep(1)
+    await host.stop()
+    host.codes.stored.clear()
+    world.machine = machine
+    await host.start()
+    await asyncio.sleep(5)
+    assert deployer_of(host).stage is (Stage.RUNS if serves else Stage.FAILED)
+    if not serves:
+        await restart(world, Till, host)
+    assert (await fees(world), machine_of(host).taxes) == (paid, 0)
+
+
+@till_test(nodes=5)
+async def test_the_state_of_an_abandoned_crossing_is_not_used(world):
+    *early, late, _ = (host for host in world.hosts if host is not leader_of(world))
+    await restart(world, Dearer, *early)
+    await late.stop()
+    await late.start()
+    await until(lambda: deployer_of(leader_of(world)).switching.crossing, 30, interval=0.0001)
+    await late.crash()
+    assert await pay(world) == [1]
+    assert all(deployer_of(host).standby.crossed for host in early)
+    assert not any(node_of(host).replica(0).raft.state.constraints.prepared_switch for host in early)
+    await late.start()
+    await wait_until_in_force(*early, late)
+    assert [own_fees(host) for host in (*early, late)] == [[1]] * 3
+
+
+@till_test(nodes=1)
+async def test_a_crossing_stores_no_snapshot_before_its_events_are_durable(world):
+    await pay(world)
+    with patch.object(EventStream, "flush", (is_durable := asyncio.Event()).wait):
+        await crash_all(world, Dearer)
+        await asyncio.sleep(5)
+    assert node_of(world.hosts[0]).replica(0).context.wal.snapshots.newest(0) is None
+    is_durable.set()
+    assert await pay(world) == [2]
