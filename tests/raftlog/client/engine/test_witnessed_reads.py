@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 from tempfile import mkdtemp
 from types import SimpleNamespace
-from unittest.mock import Mock, patch
+from unittest.mock import Mock, PropertyMock, patch
 
 import pytest
 from msgspec.structs import replace
@@ -16,6 +16,8 @@ from msgspec.structs import replace
 from raftlog import CallFailed, Client, Level
 from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES, WitnessedReads
 from raftlog.client.probes import IDLE_SECONDS, ProbeStream
+from raftlog.node.client_requests import ClientRequests
+from raftlog.node.replica import Replica
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
@@ -292,3 +294,24 @@ def test_behind_a_proxy_only_distinct_followers_are_witnesses(reached, expected)
         await dialer.close()
 
     run_cluster(scenario, nodes=5, **OPTIONS)
+
+
+@cluster_test(**OPTIONS)
+async def test_a_node_rejects_witnesses_that_prove_nothing(world):
+    leader, follower, done = node_of(leader_of(world)), node_of(followers(world)[0]), Mock()
+    await asyncio.sleep(1)
+    offer = leader.offer_witnesses(0)
+    for node, group, named in (
+        (leader, 0, replace(offer, nodes=())),
+        (leader, 9, offer),
+        (follower, 0, offer),
+    ):
+        assert not node.read_witnessed(group, named, done)
+    for reason in (
+        patch.object(ClientRequests, "_is_sealed"),
+        patch.object(Replica, "has_ended", PropertyMock(), create=True),
+    ):
+        with reason:
+            assert not leader.read_witnessed(0, offer, done)
+            assert leader.offer_witnesses(0) is follower.report_leader(0).confirmation is None
+    assert not done.called

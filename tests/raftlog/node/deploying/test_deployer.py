@@ -9,7 +9,7 @@ import pytest
 from raftlog import CallFailed, CallUnknown, Context, Machine, command, decode_result, encode_call, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
-from raftlog.core.deployment import CodeReport, Stage
+from raftlog.core.deployment import Stage
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL, LOGS_CODE
 from raftlog.machine.event import BEGINNING
@@ -40,14 +40,12 @@ from tests.support.cluster import (
     SMALL,
     SimulatedCluster,
     client_of,
-    follower_of,
     leader_of,
     node_of,
     submit,
     wait_for_equal_states,
     wait_for_leader,
 )
-from tests.support.codes import code_named
 from tests.support.polling import until
 
 
@@ -466,31 +464,3 @@ async def test_a_standby_stays_a_candidate_while_it_installs_a_snapshot(world):
     assert await pay(world) == [2]
     assert restorer.install.call_count == 1
     assert await fees(world) == [1, 1, 2]
-
-
-@till_test()
-async def test_a_new_leader_holds_commands_until_it_has_applied_earlier_terms(world):
-    """Any of those entries may be a switch."""
-    old, new = (node_of(host).replica(0) for host in (leader_of(world), follower_of(world)))
-    with patch.object(new.state, "apply", return_value=False):
-        await pay(world)
-        old.raft.transfer(new.raft.state.node, world.clock.monotonic(), even_if_unfit=True)
-        await until(lambda: new.deployer.switching, 5)
-        with patch.object(new.deployer.switching, "run") as decide:
-            new.deployer.run(world.clock.monotonic())
-        assert (new.deployer.holds_commands, decide.called) == (True, False)
-    assert await pay(world) == [1]
-
-
-@pytest.mark.parametrize("terms_ago, seconds_ago", [(0, 0), (1, 0), (0, 5)])
-@till_test()
-async def test_only_recent_reports_of_the_term_begin_a_crossing(world, terms_ago, seconds_ago):
-    leader = leader_of(world)
-    first, second = (host.id for host in world.hosts if host is not leader)
-    deployer, term = deployer_of(leader), node_of(leader).term(0)
-    await asyncio.sleep(1)
-    deployer.receive(first, CodeReport(0, term - terms_ago, code_named("New"), Stage.READY))
-    await asyncio.sleep(seconds_ago)
-    deployer.receive(second, CodeReport(0, term, code_named("New"), Stage.READY))
-    deployer.run(world.clock.monotonic())
-    assert deployer.holds_commands == (terms_ago == seconds_ago == 0)

@@ -8,7 +8,10 @@ from msgspec.structs import replace
 
 from raftlog import Context, Machine, command
 from raftlog.core.deployment import MARK, Record, Stage, encode_record
+from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.node.applying.event_stream import EventStream
+from raftlog.node.codes import LocalHelper
+from raftlog.node.deploying.switching import Switching
 from raftlog.node.state.marks import Marks
 from raftlog.node.state.replay_check import ReplayCheck
 from tests.raftlog.node.deploying.support import (
@@ -29,6 +32,7 @@ from tests.support.cluster import (
     leader_of,
     machine_of,
     node_of,
+    wait_for_log_line,
 )
 from tests.support.polling import until
 
@@ -88,6 +92,8 @@ async def test_helpers_that_differ_from_the_leader_do_not_outvote_it(world, monk
         ("pay mark pay no-op record", "none", Reworded, False),
         ("pay mark record-without-state", "none", Reworded, False),
         ("pay mark record-without-results", "none", Reworded, False),
+        ("pay accept", "all", Reworded, True),
+        ("pay mark record accept", "none", Reworded, True),
         ("pay snapshot", "none", Reworded, True),
         ("pay pay snapshot", "none", Deduplicating, False),
     ],
@@ -116,7 +122,9 @@ async def test_without_any_old_code_only_a_verified_replay_serves(
         replica.context.schedule_full_run()
         await asyncio.sleep(1)
     await host.stop()
-    host.codes.stored.clear()
+    # An operator's approval covers the new code, and never a helper that differs.
+    host.codes.is_accepted = lambda code: "accept" in steps
+    host.codes.stored = dict.fromkeys(host.codes.stored, Taxing) if "accept" in steps else {}
     world.machine = machine
     await host.start()
     await asyncio.sleep(5)
@@ -151,3 +159,33 @@ async def test_a_crossing_stores_no_snapshot_before_its_events_are_durable(world
     assert node_of(world.hosts[0]).replica(0).context.wal.snapshots.newest(0) is None
     is_durable.set()
     assert await pay(world) == [2]
+
+
+@pytest.mark.parametrize("machine", [Dearer, Deduplicating])
+@till_test()
+async def test_no_state_crosses_without_the_leaders_digests_or_with_a_loss(world, monkeypatch, machine):
+    followers = [host for host in world.hosts if host is not leader_of(world)]
+    if machine is Dearer:
+        monkeypatch.setattr(Marks, "_set_own", lambda *_: None)
+    with patch.object(Switching, "run"):
+        await restart(world, machine, *followers)
+        await pay(world, 2)
+    await wait_for_log_line(world, "the old code stays in force for now")
+    await asyncio.sleep(1)
+    for host in followers:
+        assert (
+            deployer_of(host).standby.crossed
+            is node_of(host).replica(0).context.wal.snapshots.newest(0)
+            is None
+        )
+    assert await pay(world) == [1]
+
+
+@pytest.mark.parametrize("error", [OldCodeUnusable, OSError])
+@till_test(nodes=1)
+async def test_a_helper_that_fails_for_a_while_skips_no_entry(world, error):
+    await pay(world, 2)
+    with patch.object(LocalHelper, "apply", side_effect=error("failed")):
+        await crash_all(world, Dearer)
+        await asyncio.sleep(3)
+    assert await fees(world) == [1, 1]

@@ -3,6 +3,7 @@
 import asyncio
 from random import Random
 from types import SimpleNamespace as Fake
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from raftlog.core.deployment import MARK, Code, CodeReport, Deployment, Marked, 
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import META_GROUP
 from raftlog.core.membership_change import AddLearner
+from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.node.state.marks import MARK_INTERVAL, Marks
 from tests.raftlog.node.deploying.support import ENVIRONMENT, own_fees, pay, till_test, wait_until_ready
 from tests.support.cluster import as_member, follower_of, leader_of, node_of, wait_for_equal_states
@@ -28,6 +30,10 @@ async def test_commands_are_followed_by_one_mark_and_one_record(world):
     before = last_index(world)
     await asyncio.sleep(MARK_INTERVAL / 1e6 - 5)
     assert last_index(world) == before
+    await pay(world)  # must not postpone the mark
+    before = last_index(world)
+    await asyncio.sleep(10)
+    assert last_index(world) == before + 2
     await asyncio.sleep(3 * MARK_INTERVAL / 1e6)
     assert last_index(world) == before + 2
 
@@ -163,3 +169,34 @@ def test_a_replica_in_doubt_serves_only_commands_whose_digests_it_has_compared()
             is_in_doubt = is_in_doubt and bool(unchecked or not caught_up_at)
             assert marks.is_verified == (not (is_in_doubt and unchecked)), seed
             assert (marks.wants_record, marks.own) == (bool(is_in_doubt and caught_up_at), None), seed
+
+
+@pytest.mark.parametrize("queries_write, accepted_to", [(False, 4), (False, 5), (True, 0)])
+def test_a_state_that_is_known_to_differ_is_not_digested(queries_write, accepted_to):
+    marks, queue = marks_of(FakeLeader(Random(0)), None)
+    marks._replay.queries_write, queue.applier.checks_digests_after = queries_write, accepted_to
+    assert queue.applier.digests_mark(5) == (accepted_to == 4)
+
+
+@pytest.mark.parametrize("is_running, is_overtaken", [(False, False), (True, False), (False, True)])
+@till_test(nodes=1)
+async def test_a_large_state_is_digested_for_its_own_mark(world, is_running, is_overtaken):
+    """A fork could inherit a lock that a running command holds."""
+    state, forker = (
+        node_of(world.hosts[0]).replica(0).state,
+        Mock(begin=AsyncMock(side_effect=lambda work, urgent: work())),
+    )
+    state.marks._context = context = Mock(
+        copies=forker, offload=state.context.offload, runs_state_machine_code=is_running
+    )
+    state.applier.gate.marked = Marked(99)
+    state.marks.on_no_op(Fake(payload=MARK, term=state.raft.state.term), has_caught_up=True)
+    state.marks._context = state.context
+    if is_overtaken:
+        state.applier.gate.marked = Marked(100)
+    await context.start_background.call_args.args[0]
+    digest = digest_for_mark(state.applier.machine)()
+    assert (state.marks.own, forker.begin.called) == (
+        None if is_overtaken else Marked(99, None, digest),
+        not is_running,
+    )
