@@ -35,6 +35,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
+# A simulation ends by unfreezing the heap, which Python's default thresholds would then scan again and again.
+gc.set_threshold(30_000)
+
 # An internal error of a request handler stops a node, in this process and in those that tests start.
 os.environ[STRICT_VARIABLE] = "1"
 

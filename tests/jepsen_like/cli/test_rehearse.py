@@ -13,7 +13,7 @@ from jepsen_like.real.rehearsal.disturbances import DISTURBANCES
 from jepsen_like.util.exit_codes import Exit
 
 
-@pytest.mark.accept  # `make rehearse` runs it alone: beside other tests, it could exceed their time limit
+@pytest.mark.accept  # `make rehearse` runs it, with a longer time limit than other tests have
 @pytest.mark.real
 @pytest.mark.new_interpreters
 @pytest.mark.linux
