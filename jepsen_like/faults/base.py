@@ -1,7 +1,7 @@
 """`Fault`, the base class of all faults, and the values that every kind of fault uses."""
 
 from collections.abc import Iterator
-from typing import ClassVar, Final, Literal
+from typing import Final
 
 import msgspec
 
@@ -25,10 +25,17 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, tag=True, tag_field="faul
 
     at: Micros
 
-    tiers: ClassVar[tuple[Literal["core", "node", "real"], ...]] = ("node",)
-    """Where a plan can inject the fault: into bare cores, simulated nodes or real processes."""
-    layer: ClassVar[Literal["process", "network", "clock", "disk"]] = "process"
-    """The part of the cluster that the fault affects, which selects its colour in plots."""
+    # A subclass replaces these properties by constants, as in `layer = "disk"`.
+
+    @property
+    def tiers(self) -> tuple[str, ...]:
+        """Where a plan can inject the fault: into a bare `core`, a simulated `node` or a `real` process."""
+        return ("node",)
+
+    @property
+    def layer(self) -> str:
+        """What the fault affects, which selects its colour in plots: `process`, `network`, `clock` or `disk`."""
+        return "process"
 
     @property
     def text(self) -> str:
