@@ -180,6 +180,8 @@ class CodeReport(msgspec.Struct, frozen=True):
     """The mark at which the node has given up."""
     crossing_time: Micros = 0
     """How long the node's rehearsal took."""
+    lacks_code: bool = False
+    """Whether the node has no state because it cannot run the code in force, and not because a replay has differed."""
 
 
 class Crossing(msgspec.Struct, frozen=True):

@@ -468,6 +468,7 @@ class Deployer:
             crossed=None if self.standby is None else standby.crossed,
             cannot_cross=None if self.standby is None else standby.cannot_cross,
             crossing_time=standby.crossing_time,
+            lacks_code=bool(standby.why_no_state) and not standby.has_differed,
         )
 
     @property

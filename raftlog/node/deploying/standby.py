@@ -127,6 +127,8 @@ class Standby:
         self.crossing_time: Micros = 0
         self.why_no_state = ""
         """Why no helper follows the log; empty while one does or is starting."""
+        self.has_differed = False
+        """Whether a helper's replay has contradicted what was acknowledged."""
         self._unusable: dict[Code, str] = {}
         """Why, for each code whose helper has failed for good."""
         self._failure = ""
@@ -170,6 +172,7 @@ class Standby:
             earlier._takeover,
         )
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
+        self.has_differed = earlier.has_differed
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -350,6 +353,7 @@ class Standby:
 
     def _give_up_state(self, error: OldCodeUnusable) -> None:
         self.why_no_state = str(error)
+        self.has_differed |= isinstance(error, _Differs)
         if self._tried is not None and self._tried not in self._unusable:
             self._unusable[self._tried] = str(error)
             self._on_event(f"cannot run the old code, and will take the state from a peer: {error}", {})

@@ -110,7 +110,7 @@ class Switching:
         if self._raft.role.transfer_target is not None:
             return
         if self.crossing is not None:
-            self._conduct(self.crossing, reports, now)
+            self._conduct(self.crossing, self._without_fetches(reports), now)
         elif deployment is None:
             self._name_first_code(reports, now)
         elif not self._admit_hosts(deployment, reports, now):
@@ -184,13 +184,14 @@ class Switching:
                 for node, report in reports.items()
                 if report.stage is not Stage.FAILED
             }
-        candidate = choose_code(deployment.code, reports, quorum)
+        offers = reports if is_patient or is_orphaned else self._without_fetches(reports)
+        candidate = choose_code(deployment.code, offers, quorum)
         is_served = own.stage is Stage.RUNS or bool(runners) or is_patient
         if (
             candidate is not None
             and quorum.agrees(candidate.voters.__contains__)
             and (own.has_state or is_orphaned)
-            and any(reports[node].stage is Stage.READY for node in candidate.voters)
+            and any(offers[node].stage is Stage.READY for node in candidate.voters)
             and (is_orphaned or not own.code or not own.code.may_run(deployment.code))
             and (now >= self._retry_at or not is_served)
         ):
@@ -202,6 +203,20 @@ class Switching:
         elif own.stage is not Stage.RUNS:
             is_preparing = any(report.stage is Stage.PREPARING for report in reports.values())
             self.is_stuck = not is_patient and not is_preparing
+
+    def _without_fetches(self, reports: Reports) -> Reports:
+        """If only helpers run the code in force, count the nodes that lack this code as outdated.
+
+        No node takes the snapshot for which they would wait, so they get the state after the switch.
+        """
+        if not reports[self._state.node].has_state or any(map(_runs, reports.values())):
+            return reports
+        return {
+            node: msgspec.structs.replace(report, stage=Stage.OUTDATED)
+            if report.lacks_code and report.stage is not Stage.FAILED
+            else report
+            for node, report in reports.items()
+        }
 
     def _begin(self, candidate: Candidate, reports: Reports, now: Micros, *, is_orphaned: bool) -> None:
         if self._replica.context.count_crossings() >= _MAX_CROSSINGS:

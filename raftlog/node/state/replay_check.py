@@ -284,6 +284,7 @@ class ReplayCheck:
     def _verify(self, entries: Sequence[Applied]) -> int:
         """Return how many of the entries of a time slice are as recorded. Halt if that is not all of them."""
         if entries[0].entry.index > max(self._checks_until, self._recorded_to):
+            self._has_old_entries = False  # a helper may have applied those
             return len(entries)
         if entries[0].entry.index <= self._header.since:  # the newest snapshot was damaged
             self._begin_epoch(entries[0].entry.index - 1)

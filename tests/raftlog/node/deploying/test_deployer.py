@@ -39,6 +39,7 @@ from tests.raftlog.node.deploying.support import (
 from tests.support.cluster import (
     SMALL,
     SimulatedCluster,
+    call,
     client_of,
     leader_of,
     node_of,
@@ -464,3 +465,38 @@ async def test_a_standby_stays_a_candidate_while_it_installs_a_snapshot(world):
     assert await pay(world) == [2]
     assert restorer.install.call_count == 1
     assert await fees(world) == [1, 1, 2]
+
+
+@till_test()
+async def test_the_level_rises_after_an_upgrade_that_comes_with_new_code(world):
+    await pay(world)
+    await asyncio.sleep(1)
+    # The followers store this entry, and only their helpers will apply it.
+    await call(world, encode_call(Till.pay))
+    world.level = LEVEL + 1
+    await crash_all(world, Dearer)
+    await wait_until_in_force(*world.hosts)
+    await until(lambda: node_of(world.hosts[0]).status().membership.versions.level == LEVEL + 1, 5)
+
+
+@till_test()
+async def test_one_node_with_the_old_code_suffices_after_all_have_restarted(world):
+    await pay(world, 2)
+    for host in world.hosts[1:]:
+        host.codes.stored.clear()
+    await crash_all(world, Dearer)
+    await wait_until_in_force(*world.hosts)
+    assert await pay(world) == [2]
+    await wait_for_equal_states(world)
+    assert [own_fees(host) for host in world.hosts] == [[1, 1, 2]] * 3
+
+
+@till_test()
+async def test_one_helper_does_not_overrule_two_whose_replays_differ(world):
+    await pay(world, 2)
+    await asyncio.sleep(2)
+    for host in world.hosts[1:]:
+        host.codes.stored = dict.fromkeys(host.codes.stored, Dearest)
+    await crash_all(world, Dearer)
+    await asyncio.sleep(20)
+    assert [deployer_of(host).standby.has_differed for host in world.hosts] == [False, True, True]
