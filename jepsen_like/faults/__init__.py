@@ -64,7 +64,15 @@ from jepsen_like.faults.infrastructure import (
     WallJump,
     Wipe,
 )
-from jepsen_like.faults.machine_code import ChangeClass, DamageTables, FailAlone, Poison, SlowCommands
+from jepsen_like.faults.machine_code import (
+    ChangeClass,
+    DamageTables,
+    Deploy,
+    FailAlone,
+    Poison,
+    SlowCommands,
+    SwitchStep,
+)
 from jepsen_like.faults.operations import (
     LAST_RELEASE_LEVEL,
     NEXT_RELEASE,
@@ -124,6 +132,7 @@ __all__ = [
     "DamageSnapshot",
     "DamageTables",
     "Delay",
+    "Deploy",
     "DiskFails",
     "DiskFull",
     "DiskSlow",
@@ -181,6 +190,7 @@ __all__ = [
     "SteerMoves",
     "Stop",
     "StoreTrouble",
+    "SwitchStep",
     "TableChange",
     "Transfer",
     "Upgrade",

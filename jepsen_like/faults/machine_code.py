@@ -1,9 +1,11 @@
 """Faults of a state machine's own code."""
 
-from typing import Literal
+from typing import Literal, TypeAlias
 
 from jepsen_like.faults.base import Fault
 from raftlog.core.ids import Micros
+
+SwitchStep: TypeAlias = Literal["marked", "crossed", "switched"]
 
 
 class ChangeClass(Fault, frozen=True, kw_only=True):
@@ -18,6 +20,29 @@ class ChangeClass(Fault, frozen=True, kw_only=True):
     to: int
 
     text = "{node} runs class {to} of the machine"
+
+
+class Deploy(Fault, frozen=True, kw_only=True):
+    """An operator restarts the nodes with an edit that changes results, `gap` apart, until the edit is in force."""
+
+    gap: Micros
+    down: Micros
+    goes_back: bool = False
+    """Whether the operator then deploys the code from before."""
+    helper_latency: Micros = 0
+    """The time that a helper takes to start, and for each batch of entries."""
+    nodes: tuple[str, ...] = ()
+    """The nodes that cannot run the old code, until they ask for it."""
+    accepts: bool = False
+    """Whether the next version comes first, which changes no result. Nodes that ask then get `raftlog accept`."""
+    power_fails: SwitchStep | None = None
+    victims: Literal["node", "others", "all"] = "all"
+    """The hosts that lose power, relative to the first node that reaches the step `power_fails`."""
+
+    @property
+    def text(self) -> str:
+        lacking = ", and no old code on {nodes}" if self.nodes else ""
+        return f"an edit is deployed, with restarts of {{down:span}}{lacking}"
 
 
 class FailAlone(Fault, frozen=True, kw_only=True):

@@ -39,6 +39,7 @@ AnyFault: TypeAlias = (
     | operations.AddGroup
     | operations.RemoveGroup
     | machine_code.ChangeClass
+    | machine_code.Deploy
     | machine_code.FailAlone
     | machine_code.DamageTables
     | machine_code.SlowCommands

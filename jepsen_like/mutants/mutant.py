@@ -16,6 +16,7 @@ import msgspec
 from jepsen_like.faults import (
     AtSplitStep,
     AtSpreadStep,
+    Deploy,
     Maintenance,
     MaintenanceName,
     MoveScenario,
@@ -91,11 +92,13 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The `AtSpreadStep` that a plan with spread topics must have."""
     witnesses: bool = False
     """Whether clients must make witnessed reads. Seeds then start at `FIRST_WITNESSES_SEED`."""
+    orphaned: bool = False
+    """Whether a switch must happen without any old code. Seeds then start at `FIRST_WITNESSES_SEED` too."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
-        if self.witnesses:
+        if self.witnesses or self.orphaned:
             return FIRST_WITNESSES_SEED
         if self.spread:
             return SPREAD_SEEDS.start
@@ -133,6 +136,7 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             in (None, *(fault.how for fault in plan.faults if isinstance(fault, AtSpreadStep)))
             and (not self.resets or (plan.resets == "crashes and cuts" and plan.workload.leases > 0))
             and (not self.witnesses or bool(plan.workload.witnessed) or plan.has_feature("witnesses"))
+            and (not self.orphaned or any(isinstance(each, Deploy) and each.accepts for each in plan.faults))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

@@ -66,6 +66,11 @@ class SimLink:
         network.watch(client_end)
         return client_end, node_end
 
+    def set_lane(self, lane: str) -> None:
+        """Let a network observer see this link's later frames, in both directions, under another name."""
+        assert self._other_end is not None, "a link has two ends"
+        self._lane = self._other_end._lane = lane
+
     async def send(self, frame: bytes) -> None:
         assert isinstance(frame, bytes), f"a frame is bytes, not {type(frame).__name__}"
         charge = len(frame) + FRAME_OVERHEAD
@@ -94,6 +99,12 @@ class SimLink:
         if self._other_end is not None:
             self._other_end._room.set()
         return frame
+
+    async def wait_readable(self) -> None:
+        """Wait until `receive` would not wait. Unlike `receive`, this may be cancelled without breaking the link."""
+        while not (self._frames or self._closed_remotely or self.ended_cleanly or self._broken_reason):
+            self._changed.clear()
+            await self._changed.wait()
 
     async def close(self) -> None:
         self.close_direction()

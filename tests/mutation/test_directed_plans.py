@@ -13,6 +13,7 @@ from jepsen_like.faults import (
     ChangeClass,
     ChangeTable,
     Crash,
+    Deploy,
     DiskStall,
     Failpoint,
     Kill,
@@ -22,10 +23,11 @@ from jepsen_like.faults import (
 )
 from jepsen_like.mutants.table import read_table
 from jepsen_like.sim import core, node
-from jepsen_like.sim.plan import Archiving, Linking, Plan, Snapshotting, Workload
+from jepsen_like.sim.plan import Archiving, Combination, Linking, Plan, Snapshotting, Workload
 from jepsen_like.sim.swarm.archives import COPY, SOURCE, UNLIMITED_LOG
 from jepsen_like.sim.verdict import Run
 from raftlog.core.settings import Settings
+from raftlog.core.versions import LEVEL
 from raftlog.testing.network import NetworkConditions
 from tests.jepsen_like.sim.node.plan_builders import SECOND, deposed_leader_plan, plan
 from tests.support import ROOT
@@ -101,6 +103,13 @@ PLANS = {
         workload=LARGE_WRITES,
     ),
     "replay_with_the_new_code": DEPLOYMENT,
+    # The node's own class stands in for the old code.
+    "producer_waits_for_the_worker": single_node(
+        Deploy(at=3 * SECOND, gap=0, down=10_000, nodes=("n1",), accepts=True),
+        seconds=4,
+        machine="journals",
+        combination=Combination(features=(), has_kafka=False, last_level=LEVEL - 1),
+    ),
     # A log of the last release names no code, so each node switches at another index.
     "state_of_earlier_code_is_kept": replace(DEPLOYMENT, last_release=("n1", "n2", "n3")),
     "further_groups_keep_removed_voters": replace(

@@ -44,7 +44,7 @@ from jepsen_like.sim.node.spread.workload import KafkaWorkload
 from jepsen_like.sim.node.topic_cleanup import simulated_cleanup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
-from jepsen_like.sim.swarm.features import pairs_met
+from jepsen_like.sim.swarm.features import idle_features, pairs_of
 from jepsen_like.sim.trace import Watch
 from jepsen_like.sim.verdict import Outcome, Run, Violation
 from raftlog.core.ids import Micros
@@ -155,7 +155,9 @@ class Simulation:
                 "invalid", problem=f"{self.world.outcomes['acknowledged']} operations were acknowledged"
             )
         counts = self.world.trace.counts
-        counts.update(pair.counter for pair in pairs_met(self.plan, counts))
+        if idle := idle_features(self.plan, counts):
+            return self._result("invalid", problem=f"these features had no effect: {', '.join(idle)}")
+        counts.update(pair.counter for pair in pairs_of(self.plan))
         return self._result("passed")
 
     async def _main(self) -> None:
@@ -214,6 +216,8 @@ class Simulation:
         # Phase 3: end the faults, and check liveness.
         self.nemesis.stop()
         await self.nemesis.wait()
+        if isinstance(self.workload, CombinedWorkload):
+            await self.workload.wait_for_versions(world)
         await recover(world, self.workload)
         if table is not None:
             await table.check()

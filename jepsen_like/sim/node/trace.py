@@ -117,7 +117,7 @@ class Trace:
     def sent(self, origin: str, target: str, lane: str, frame: bytes) -> int:
         """Record a sent frame, and return the id that `arrived` or `lost` will refer to."""
         kind, text, group = lane, "", META_GROUP
-        if self._sending is not None and lane not in ("client", "events"):
+        if self._sending is not None and not lane.startswith(("client", "events")):
             kind, group = self._sending[0], self._sending[1].group
             if self._watch is not None:
                 text = _text(kind, self._sending[1]) + (f" in group {group}" if group else "")

@@ -202,19 +202,19 @@ class World(NodeTierContext):
         except FaultLeak as leak:
             self.fail_run(leak)
             return
-        if lane == "client":
-            self._client_frame_arrived(origin, target, frame)
+        if lane.startswith("client"):
+            self._client_frame_arrived(origin, target, lane, frame)
         elif lane != "events":
             self._node_frame_arrived(frame_id, target)
 
-    def _client_frame_arrived(self, origin: str, target: str, frame: bytes) -> None:
+    def _client_frame_arrived(self, origin: str, target: str, lane: str, frame: bytes) -> None:
         if origin in self._by_name and target in self._by_name:
             return  # a node's gateway, whose requests cannot be told from its responses
         if frame and target in self._by_name:
-            self._traffic.client_frame(origin, target, frame)
+            self._traffic.client_frame(f"{origin} {lane}", target, frame)
         elif frame:
             try:
-                self._traffic.node_frame(origin, target, frame)
+                self._traffic.node_frame(origin, f"{target} {lane}", frame)
             except Violation as violation:
                 self.fail_run(violation)
 
@@ -240,7 +240,7 @@ class ClientTraffic:
         self._context = context
         self._count = context.trace.count
         self._calls: dict[tuple[str, GroupId, int], tuple[int, int]] = {}
-        """The session and sequence number of each call, by client, group and call."""
+        """The session and sequence number of each call, by client and lane, group and call."""
         self._results: dict[tuple[GroupId, int, int], Result] = {}
         self._seen_commands: set[tuple[int, int]] = set()
         """The (session, sequence) pairs of all commands that have reached any node."""

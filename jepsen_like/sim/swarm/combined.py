@@ -6,7 +6,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from jepsen_like.faults import AddGroup, MachineName
+from jepsen_like.faults import FOREVER, AddGroup, MachineName
 from jepsen_like.sim.plan import Combination, Placing, Plan, Snapshotting, Workload
 from jepsen_like.sim.swarm.feature_plans import busy_time, with_faults
 from jepsen_like.sim.swarm.features import Feature
@@ -22,7 +22,7 @@ _SPAN: Micros = 5_000_000
 _FAULT_KINDS = ("crash", "crash", "kill", "stop", "pause", "partition", "one-way", "disk-stall", "disk-full")
 
 
-def generate_combined_plan(seed: int, features: Sequence[Feature], max_span: Micros = _SPAN) -> Plan:
+def generate_combined_plan(seed: int, features: Sequence[Feature], max_span: Micros = FOREVER) -> Plan:
     """Return a plan with the features, and a fault phase of at most `max_span`."""
     random = Random(f"{seed}/node/combined")
     has_kafka = any(feature.needs_kafka for feature in features)
@@ -30,7 +30,8 @@ def generate_combined_plan(seed: int, features: Sequence[Feature], max_span: Mic
     plan = Plan(
         seed=seed,
         tier="node",
-        span=min(max_span, _SPAN),
+        span=min(max_span, _SPAN + sum(feature.extra_span for feature in features)),
+        voters=max((feature.voters for feature in features), default=3),
         non_members=1,
         machine=first,
         settings=Settings(election_timeout=_TIMEOUT, heartbeat=_TIMEOUT // 4),

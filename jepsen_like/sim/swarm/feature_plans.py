@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from random import Random
+from typing import get_args
 
 from msgspec.structs import replace
 
@@ -64,17 +65,19 @@ def change_class(plan: Plan, random: Random) -> Plan:
 
 
 def deploy(plan: Plan, random: Random) -> Plan:
-    """Deploy an edit that changes results, and in half of the plans go back. Some plans restart all nodes at once."""
-    unedited = 2 if plan.has_feature("classes") else 0
-    # An upgraded cluster names its code late. In others, leave time for a second switch.
-    at, added = busy_time(random) + (SECOND if plan.last_release else -SECOND), list[AnyFault]()
-    for to in (unedited + 1, unedited)[: random.randint(1, 2)]:
-        gap = random.choice((0, 20_000, 300_000))
-        for name in random.sample(plan.names, len(plan.names)):
-            added.append(faults.ChangeClass(at=at, node=name, down=_outage(random), to=to))
-            at += gap
-        at += random.randrange(SECOND // 4, 3 * SECOND)
-    return with_faults(plan, *added)
+    """Deploy an edit. Some plans restart all nodes at once, and in some plans no node can run the old code."""
+    deployment = faults.Deploy(
+        at=busy_time(random) - SECOND,  # leaves time for a second switch
+        gap=random.choice((0, 20_000, 300_000)),
+        down=_outage(random),
+        goes_back=random.random() < 0.4,
+        helper_latency=random.choice((0, 0, 30_000, 300_000)),
+        nodes=tuple(random.sample(plan.names, random.choice((0, 0, 2, len(plan.names))))),
+        power_fails=random.choice((None, None, *get_args(faults.SwitchStep))),
+        victims=random.choice(("node", "others", "all")),
+    )
+    accepts = len(deployment.nodes) == len(plan.names) and random.random() < 0.6
+    return with_faults(plan, replace(deployment, accepts=accepts))
 
 
 def change_members(plan: Plan, random: Random) -> Plan:
@@ -149,7 +152,7 @@ def depose_leader(plan: Plan, random: Random) -> Plan:
 
 def _rolling(random: Random, names: Sequence[str]) -> Iterator[tuple[Micros, str]]:
     """Yield a time for each node's restart."""
-    first, gap = busy_time(random), random.choice((20_000, 300_000))
+    first, gap = busy_time(random), random.choice((20_000, 250_000))
     for number, name in enumerate(random.sample(names, len(names))):
         yield first + number * gap, name
 

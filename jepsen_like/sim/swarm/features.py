@@ -4,12 +4,16 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import combinations
 from random import Random
+from typing import get_args
 
+from jepsen_like.faults import SwitchStep
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan
 from jepsen_like.sim.swarm import feature_plans
+from raftlog.core.ids import Micros
 
 FIRST_TABLES_SEED = 1_000_001_000
 FIRST_WITNESSES_SEED = 1_000_100_000
+FIRST_BLOCKING_SEED = 1_000_200_000
 _CLIENTS = "jepsen_like.sim.node.clients"
 _KAFKA = "jepsen_like.sim.node.spread"
 
@@ -20,7 +24,7 @@ class Feature:
 
     name: str
     evidence: str
-    """The coverage counter which proves that the feature took effect in a run."""
+    """The coverage counter which proves that the feature took effect. A run without it is invalid."""
     generate: Callable[[Plan, Random], Plan] = lambda plan, _: plan
     """Returns the plan with the feature's settings and faults."""
     workload: str = ""
@@ -28,6 +32,9 @@ class Feature:
     gates: tuple[str, ...] = ()
     """Further counters that a campaign must reach."""
     needs_kafka: bool = False
+    voters: int = 3
+    extra_span: Micros = 0
+    """How much longer the fault phase takes. After a restart, a node does not vote for two seconds."""
     excludes: Mapping[str, str] = field(default_factory=dict)
     """The features with which the product cannot combine this feature, each with the reason."""
     first_seed: int = 0
@@ -68,8 +75,17 @@ FEATURES = (
         "deployments",
         "event/code-switched",
         feature_plans.deploy,
+        extra_span=3_000_000,
         workload=f"{_CLIENTS}.charges:Charges",
-        gates=("event/code-rolled-back", "event/helper-started", "event/old-code-missing"),
+        gates=(
+            "event/code-rolled-back",
+            "event/helper-started",
+            "event/old-code-missing",
+            "event/old-code-returned",
+            "event/replay-accepted",
+            "effect/slow-helper",
+            *(f"effect/power-fails-when-{step}" for step in get_args(SwitchStep)),
+        ),
     ),
     Feature("resets", "event/leader-lost-by-reset", feature_plans.reset_connections),
     Feature("clocks", "fault/wall-jump", feature_plans.disturb_clocks, gates=("fault/drift",)),
@@ -99,12 +115,20 @@ FEATURES = (
         gates=("event/witnessed-in-shard", "event/witnessed-at-stale-leader"),
         first_seed=FIRST_WITNESSES_SEED,
     ),
+    Feature("five", "event/five-voters", voters=5, first_seed=FIRST_BLOCKING_SEED),
+    Feature("levels", "event/levels-mixed", first_seed=FIRST_BLOCKING_SEED),
+    Feature(
+        "blocking",
+        "event/blocking-response",
+        gates=("event/blocking-timeout",),
+        first_seed=FIRST_BLOCKING_SEED,
+    ),
 )
 
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """Two features, which *meet* in a run that passes and has the evidence of both."""
+    """Two features, which *meet* in each run that has both and passes."""
 
     first: Feature
     second: Feature
@@ -143,10 +167,13 @@ def features_of(plan: Plan) -> list[Feature]:
     return [feature for feature in FEATURES if plan.has_feature(feature.name)]
 
 
-def pairs_met(plan: Plan, coverage: Mapping[str, int]) -> list[Pair]:
-    """Return the pairs of a plan's features that both took effect in its run."""
-    effective = [feature for feature in features_of(plan) if coverage.get(feature.evidence)]
-    return [Pair(*both) for both in combinations(effective, 2)]
+def idle_features(plan: Plan, coverage: Mapping[str, int]) -> list[str]:
+    """Return the names of a plan's features that have not taken effect in its run."""
+    return [feature.name for feature in features_of(plan) if not coverage.get(feature.evidence)]
+
+
+def pairs_of(plan: Plan) -> list[Pair]:
+    return [Pair(*both) for both in combinations(features_of(plan), 2)]
 
 
 def feature_gates(first_seed: int = FIRST_RESERVED_SEED, selected: str | None = None) -> Iterator[str]:

@@ -186,7 +186,7 @@ def test_fault_texts_name_the_nodes_and_the_duration() -> None:
         FIRST_MAINTENANCE_SEED + 18,
         SPLIT_SEEDS.start,
         SPREAD_SEEDS.start,
-        FIRST_TABLES_SEED + 5,
+        *range(FIRST_TABLES_SEED, FIRST_TABLES_SEED + 6),
     )
     for seed in (*range(1, 120), *later, FIRST_GROUPS_SEED + 1):
         for fault in (*draw(seed, "node").faults, *draw(seed, "core").faults):

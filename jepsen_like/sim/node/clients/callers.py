@@ -5,16 +5,22 @@ A `ClientWorkload` decides which calls to make. It is either the built-in `Workl
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextvars import copy_context
 from copy import copy
+from functools import partial
 from random import Random
 from typing import ParamSpec, Protocol, TypeVar
 
+from jepsen_like.sim.node.blocking import run_blocking, wait_for
+from jepsen_like.sim.node.clients.blocking_links import SimBlockingDialer
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.world import World
+from jepsen_like.sim.swarm.features import idle_features
 from jepsen_like.sim.trace import Kind
 from jepsen_like.sim.verdict import Violation
 from raftlog.client import Client
+from raftlog.client.blocking import BlockingCalls
 from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
@@ -29,6 +35,8 @@ R = TypeVar("R")
 
 OUTCOME_GRACE = 3.0
 """Seconds past its deadline within which a call must return or raise."""
+OVERTIME = 5.0
+"""Seconds after the fault phase for which a client goes on while its feature has had no effect."""
 CALLS_AFTER_END: Micros = 1_500_000
 """How long clients keep calling a group after its removal."""
 
@@ -70,6 +78,13 @@ class Caller:
         self.random = random
         self._by_key = by_key
         self._idempotency_key: str | None = None
+        self._features: Sequence[str] = ()
+
+    def with_overtime(self, *features: str) -> "Caller":
+        """Return a caller that shares this client, and gets `OVERTIME` to make these features take effect."""
+        caller = copy(self)
+        caller._features = features
+        return caller
 
     def with_idempotency_key(self, key: str) -> "Caller":
         """Return a caller that shares this client and sends its commands with an idempotency key."""
@@ -94,6 +109,10 @@ class Caller:
     def is_over(self, until: float) -> bool:
         """Return whether to stop calling: the loop time has reached `until`, or the group was removed a while ago."""
         ended, loop = self.group.ended_at, self.world.loop
+        if loop.time() >= until and {*self._features} & {
+            *idle_features(self.world.plan, self.world.trace.counts)
+        }:
+            until += OVERTIME
         return loop.time() >= until or (ended is not None and loop.micros >= ended + CALLS_AFTER_END)
 
     @property
@@ -120,6 +139,11 @@ class Caller:
             client = self._by_key
             self.world.trace.count("event/routed-by-key")
         calls = client.options(level=self.level, idempotency_key=self._idempotency_key)
+        if _is_blocking(self.world, self.name):
+            call = partial(BlockingCalls(wait_for, lambda: calls).call, method, *args, **kwargs)
+            return await self._record(
+                method.name, args, lambda: run_blocking(partial(copy_context().run, call))
+            )
         return await self._record(method.name, args, lambda: calls.call(method, *args, **kwargs))
 
     async def call_all_shards(
@@ -248,7 +272,9 @@ async def run_client_process(
     The calling task must run in that host's context. `network` defaults to the run's network.
     """
     random = world.random_for(f"caller {name}")
-    dialer = SimDialer(network or world.network, name)
+    network = network or world.network
+    is_blocking = _is_blocking(world, name)
+    dialer = SimBlockingDialer(network, name, world.trace.count) if is_blocking else SimDialer(network, name)
     async with Client(
         addresses,
         dialer=dialer,
@@ -281,6 +307,11 @@ async def call_repeatedly(
         if caller.is_over(until):
             return
         await call(caller)
+
+
+def _is_blocking(world: World, name: str) -> bool:
+    """With the feature `blocking`, the first subscriber calls as a `BlockingClient` does."""
+    return world.plan.has_feature("blocking") and name == f"c{world.plan.workload.clients + 1}"
 
 
 def _arguments(args: tuple[object, ...]) -> str:

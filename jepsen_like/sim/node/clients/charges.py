@@ -7,7 +7,6 @@ from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
 from jepsen_like.sim.node.clients.journal_history import reachable_keys, serving_groups
 from jepsen_like.sim.node.clients.journal_writers import journal_keys
-from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.call_errors import CallFailed, CallUnknown
@@ -32,14 +31,6 @@ class Charges(FeatureWorkload):
     async def audit(self, caller: Caller) -> None:
         for key in reachable_keys(caller, sorted(self._fees)):
             await self._check(caller, key)
-
-    def check_run(self, world: World) -> None:
-        for group in world.groups.values():
-            codes = group.named_codes()
-            if len(set(codes)) > 1:
-                world.trace.count("event/code-switched")
-            if len(codes) > 2 and codes[-1] != codes[-2] and codes[-1] in codes[:-2]:
-                world.trace.count("event/code-rolled-back")
 
     async def _charge_or_read(self, caller: Caller) -> None:
         key = caller.random.choice(self._keys)

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from jepsen_like.sim.machines.combined import MigratedJournals
 from jepsen_like.sim.machines.registry import classes_for
-from jepsen_like.sim.node.clients.callers import Caller
+from jepsen_like.sim.node.clients.callers import OVERTIME, Caller
 from jepsen_like.sim.node.clients.journal_history import final_state, serving_groups
 from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.world import World
@@ -15,6 +15,7 @@ from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.swarm.features import features_of
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
 
 
@@ -54,6 +55,14 @@ class CombinedWorkload:
             for part in self._parts if caller.name == "c1" else self._parts[:1]:
                 tasks.create_task(part.run_client(caller, until))
 
+    async def wait_for_versions(self, world: World) -> None:
+        """Give upgrades time to take effect, because the recovery may abandon a host without which they cannot."""
+        wanted = Versions(LEVEL, MigratedJournals.version if world.plan.has_feature("classes") else 1)
+        await world.wait_until(
+            int(OVERTIME * 1e6),
+            lambda: all(group.membership.versions.covers(wanted) for group in serving_groups(world)),
+        )
+
     async def try_node(self, caller: Caller, calls: int) -> None:
         for part in self._parts:
             await part.try_node(caller, calls)
@@ -83,3 +92,5 @@ class CombinedWorkload:
             world.trace.count("event/split-completed")
         if world.first.membership.ids != world.membership.ids:
             world.trace.count("event/members-changed")
+        if len(world.membership.voters) == 5:
+            world.trace.count("event/five-voters")

@@ -73,6 +73,12 @@ class JournalHistory:
         for place, value in enumerate(values, 1):
             self.observe(key, place, value, now)
 
+    def length_at(self, key: str, time: Micros) -> int:
+        """Return the greatest length that any client had seen of a journal by a time."""
+        return max(
+            (place for (of, place), (_, at) in self._seen.items() if of == key and at <= time), default=0
+        )
+
     def unseen_timers(self) -> list[Write]:
         """Return the acknowledged timers whose values no client has seen."""
         seen = {value for value, _ in self._seen.values()}

@@ -1,6 +1,7 @@
 """The workload of runs with splits, whose clients know only the state machine and nothing of its groups."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -29,12 +30,19 @@ from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.machine.seal import SEAL
 from raftlog.machine.state_machine import StateMachine
+from raftlog.transport.client.consistency import Level
 
 _MAX_DELAY: Micros = 2_500_000
 _TIMER_PATIENCE: Micros = 20_000_000
 _ATTEMPT_POLL: Micros = 20_000
 _SEAL_POLL: Micros = 1_000
 _STEADY_READ_SECONDS = 0.025
+_BOUNDED = Level.bounded(0.1)
+_MAX_STALENESS: Micros = 110_000
+"""The bound of `_BOUNDED`, as the slowest clock may measure it."""
+_LEVELS = (Level.LINEARIZABLE, Level.LINEARIZABLE, Level.LEASE, Level.OWN_WRITES, _BOUNDED, Level.LOCAL)
+_STEADY_KINDS = {"witnesses": ("all",), "levels": ("read",), "blocking": (*["one"] * 4, "append")}
+"""The calls that the subscriber makes for each feature. Witnesses and blocking links need frequent calls."""
 _READER = "c3"
 """A third client only reads, so that no rejected command tells it of a split."""
 _KINDS = ("append", "append", "read", "read", "read", "all", "timer", "mark", "once", "again")
@@ -44,7 +52,7 @@ class JournalWriters:
     """The `ClientWorkload` for `Journals`.
 
     Writers make few calls, except for a burst around each seal. The subscriber also holds all keys, and then only
-    renews its session. With the feature `witnesses`, the subscriber reads often enough to make witnessed reads.
+    renews its session. With the features in `_STEADY_KINDS`, the subscriber calls steadily too.
     """
 
     later: Sequence[Callable[[], StateMachine]] = ()
@@ -55,7 +63,12 @@ class JournalWriters:
         self._keys = journal_keys(plan)
         self._has_timers = plan.has_feature("timers") or not plan.is_combined
         self._kinds = (*_KINDS, *["timer"] * 4) if plan.has_feature("timers") else _KINDS
+        self._steady_kinds = [
+            kind for name, kinds in _STEADY_KINDS.items() if plan.has_feature(name) for kind in kinds
+        ]
         self._history = JournalHistory()
+        self._own_lengths: Counter[tuple[str, str]] = Counter()
+        """The greatest length that each client has written or read of each journal."""
         self._subscribers = JournalSubscribers(self._history, self._keys)
         self._repeatable: list[Write] = []
         """The writes with an idempotency key that no client is sending."""
@@ -73,8 +86,8 @@ class JournalWriters:
             if has_witnesses and caller.name == MAJORITY_CLIENT:
                 tasks.create_task(self._write_during_cuts(caller, tasks))
             if int(caller.name[1:]) > self._workload.clients:
-                if has_witnesses:
-                    tasks.create_task(self._read_steadily(caller, until))
+                if self._steady_kinds:
+                    tasks.create_task(self._call_steadily(caller.with_overtime(*_STEADY_KINDS), until))
                 tasks.create_task(self._hold_keys(caller, until))
                 await self._subscribers.run_client(caller, until)
             elif caller.name == _READER:
@@ -97,10 +110,10 @@ class JournalWriters:
             for key in self._keys:
                 tasks.create_task(hold(key))
 
-    async def _read_steadily(self, caller: Caller, until: float) -> None:
+    async def _call_steadily(self, caller: Caller, until: float) -> None:
         while not caller.is_over(until):
             if not self._is_deposing:
-                await self._call_any(caller, ("all",))
+                await self._call_any(caller, self._steady_kinds)
             await asyncio.sleep(_STEADY_READ_SECONDS)
 
     async def _write_during_cuts(self, caller: Caller, tasks: asyncio.TaskGroup) -> None:
@@ -121,6 +134,8 @@ class JournalWriters:
         """Start calls just before each seal, and while the seal is in the log but not yet applied."""
         world, last = caller.world, 0
         await self._call_any(caller, ("append",))  # opens a session
+        if world.plan.has_feature("timers"):
+            await self._call_any(caller, ("timer",))
         while not caller.is_over(until):
             await asyncio.sleep(_ATTEMPT_POLL / 1e6)
             for split in world.listed.splits[-1:]:
@@ -143,6 +158,8 @@ class JournalWriters:
             match random.choice(kinds or self._kinds):
                 case "read":
                     await self._read_each(caller, random.sample(self._keys, len(self._keys) // 2))
+                case "one":
+                    await self._read(caller, key)
                 case "all":
                     await self._read_all(caller)
                 case "timer" if self._has_timers:
@@ -165,6 +182,7 @@ class JournalWriters:
         async def append() -> None:
             length = await caller.call(Journals.append, write.key, write.value)
             self._history.observe(write.key, length, write.value, caller.world.loop.micros)
+            self._own_lengths |= Counter({(caller.name, write.key): length})
 
         await _record(
             write, caller.call_all_shards(Journals.mark, write.value) if write.key == ALL_SHARDS else append()
@@ -178,16 +196,27 @@ class JournalWriters:
             self._repeatable.append(write)
 
     async def _read(self, caller: Caller, key: str) -> None:
-        known = self._history.lengths[key]
+        if caller.level == _BOUNDED:
+            known = self._history.length_at(key, caller.world.loop.micros - _MAX_STALENESS)
+        elif caller.level == Level.OWN_WRITES:
+            known = self._own_lengths[caller.name, key]
+        else:
+            known = 0 if caller.level == Level.LOCAL else self._history.lengths[key]
         values = await caller.call(Journals.read, key)
+        self._own_lengths |= Counter({(caller.name, key): len(values)})
         self._history.observe_read(key, values, known, caller.world.loop.micros)
 
     async def _read_each(self, caller: Caller, keys: Sequence[str]) -> None:
-        errors = await asyncio.gather(*(self._read(caller, key) for key in keys), return_exceptions=True)
+        """Read concurrently, so that reads of different levels share a frame."""
+        is_mixed = caller.world.plan.has_feature("levels") and caller.probed_host is None
+        readers = [caller.at(caller.random.choice(_LEVELS)) if is_mixed else caller for _ in keys]
+        errors = await asyncio.gather(*map(self._read, readers, keys), return_exceptions=True)
         for error in sorted(
             filter(None, errors), key=lambda error: isinstance(error, CallFailed | CallUnknown)
         ):
             raise error
+        if len({reader.level for reader in readers}) > 1:
+            caller.world.trace.count("event/levels-mixed")
 
     async def _read_all(self, caller: Caller) -> None:
         known = self._history.lengths.copy()

@@ -26,7 +26,7 @@ class PastVersions(FeatureWorkload):
         self._unknown: set[tuple[str, bytes | None]] = set()
 
     async def run_client(self, caller: Caller, until: float) -> None:
-        caller = calling_by_name(caller)
+        caller = calling_by_name(caller).with_overtime("history")
         while not caller.is_over(until):
             try:
                 await caller.call_all_shards(KeyValue.keep_history, _LIMITS)

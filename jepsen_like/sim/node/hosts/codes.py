@@ -1,10 +1,12 @@
 """The `Codes` port of a simulated host. Ids are declared, and a helper is a second applier in the node's process."""
 
+import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
 from jepsen_like.sim.node.context import NodeTierContext
+from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
@@ -39,24 +41,24 @@ class DeclaredCodes(SimCodes):
 class HostCodes(DeclaredCodes):
     """The codes of a node under faults, which can run only the classes that its disk has seen."""
 
-    def __init__(self, context: NodeTierContext, name: str, stored: set[Code], offload: Offload) -> None:
-        super().__init__(context)
-        self._name = name
-        self._stored = stored
+    def __init__(self, host: Hardware, offload: Offload) -> None:
+        super().__init__(host.context)
+        self._host = host
         self._offload = offload
 
     def code_of(self, make: Callable[[], StateMachine]) -> Code:
-        self._stored.add(code := super().code_of(make))
+        self._host.stored_codes.add(code := super().code_of(make))
         return code
 
     async def open(self, setup: Setup) -> Helper:
         context, code = self._context, setup.code
-        if code is None or code not in self._stored:
+        if code is None or code not in self._host.stored_codes or not self._host.has_old_code:
             context.trace.count("event/old-code-missing")
             raise OldCodeUnusable(f"this node has no sources of {code}")
         context.trace.count("event/helper-started")
-        report = partial(report_run, context, setup.group, self._name, code)
-        return _ObservedHelper(self._class_for(setup), setup, self._offload, report)
+        report = partial(report_run, context, setup.group, self._host.name, code)
+        await _delay_helper(self._host)
+        return _ObservedHelper(self._class_for(setup), setup, self._offload, self._host, report)
 
 
 class _ObservedHelper(LocalHelper):
@@ -65,17 +67,26 @@ class _ObservedHelper(LocalHelper):
         make: Callable[[], StateMachine],
         setup: Setup,
         offload: Offload,
+        host: Hardware,
         report: Callable[[Entry, bool], None],
     ) -> None:
         super().__init__(make, setup, offload)
+        self._host = host
         self._report = report
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
         LOCAL_ERRORS.set([])  # injected errors are meant for the node's own class
+        await _delay_helper(self._host)
         progress = await super().apply(entries, digested)
         for entry in entries[: len(progress.replayed)]:
             self._report(entry, progress.deployment is not None)
         return progress
+
+
+async def _delay_helper(host: Hardware) -> None:
+    if host.helper_latency:
+        host.context.effects.count("slow-helper")
+        await asyncio.sleep(host.helper_latency / 1e6)
 
 
 def report_run(

@@ -63,6 +63,9 @@ class Hardware:
         """The index of the state machine class that the next process runs."""
         self.stored_codes: set[Code] = set()
         """The codes whose sources the host's disk has, because a node was started with them."""
+        self.has_old_code = True
+        """False while those sources cannot run, as after the upgrade of a library."""
+        self.helper_latency: Micros = 0
         self.commands = CommandLatency(
             context.random_for(f"commands of {name}"), lambda: context.effects.count("slow-commands")
         )

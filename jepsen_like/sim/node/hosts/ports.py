@@ -44,7 +44,7 @@ class HostPorts(SimPorts):
         self.segment_size, self.part_size = plan.segment, plan.snapshot.part
         self.former_addresses = (client_address(host.name),)
         self.free_bytes = host.free_bytes
-        self.declared_codes = HostCodes(host.context, host.name, host.stored_codes, self.offload())
+        self.declared_codes = HostCodes(host, self.offload())
         self.access_list = _ACCESS_LIST if plan.access_list else None
 
     def scratch(self, folder: Path | None) -> Path | None:

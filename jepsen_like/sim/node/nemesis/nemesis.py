@@ -8,6 +8,7 @@ that cannot be injected when it comes due is counted as skipped.
 """
 
 from collections import Counter
+from contextlib import suppress
 from functools import partial
 
 from jepsen_like import faults
@@ -15,6 +16,7 @@ from jepsen_like.faults import AnyFault, Skipped, name
 from jepsen_like.sim.node.archiving.archivers import Archivers
 from jepsen_like.sim.node.clients.linked_table import LinkedTable
 from jepsen_like.sim.node.nemesis.active_faults import ActiveFaults
+from jepsen_like.sim.node.nemesis.deploy_actions import DeployOperator
 from jepsen_like.sim.node.nemesis.hosts import HostFaults
 from jepsen_like.sim.node.nemesis.links import LinkFaults
 from jepsen_like.sim.node.nemesis.maintenance import TrustingOperator
@@ -24,6 +26,8 @@ from jepsen_like.sim.node.nemesis.placement_actions import PlacementOperator
 from jepsen_like.sim.node.nemesis.split_actions import SplitOperator
 from jepsen_like.sim.node.nemesis.spread_actions import SpreadOperator
 from jepsen_like.sim.node.world import World
+from jepsen_like.sim.swarm.features import idle_features
+from raftlog.core.settings import MAX_VOTE_SPAN
 
 
 class Nemesis:
@@ -31,7 +35,7 @@ class Nemesis:
 
     Invariants:
     - Each fault that comes due is counted as either injected or skipped.
-    - After `stop`, no fault is active and no further fault is injected.
+    - After `stop`, no fault is active and no further fault is injected, except to let a feature take effect.
     """
 
     def __init__(self, world: World) -> None:
@@ -46,6 +50,7 @@ class Nemesis:
         self._groups = GroupChanges(world)
         self._placement = PlacementOperator(world, self.active_faults)
         self._maintenance = TrustingOperator(world, self.active_faults)
+        self._deployments = DeployOperator(world, self._hosts)
         self.splits = SplitOperator(world, self.inject)
         self.spread = SpreadOperator(world, self.inject)
         links, archive = world.plan.links, world.plan.archive
@@ -84,9 +89,26 @@ class Nemesis:
             host.disarm()
 
     async def wait(self) -> None:
-        """Wait until all graceful stops have finished, and a cluster under maintenance has healed."""
+        """Wait until all graceful stops and deployments have finished, and a cluster under maintenance has healed."""
         await self._hosts.wait_for_stops()
+        await self._deployments.finish()
         await self._maintenance.finish()
+        await self.world.wait_until(4 * MAX_VOTE_SPAN, self._repeat_missed, every=MAX_VOTE_SPAN)
+
+    def _repeat_missed(self) -> bool:
+        """Repeat an action that a feature needs, if restarts had left no leader for it. Return True if none is left."""
+        world, plan = self.world, self.world.plan
+        change = next((fault for fault in plan.faults if isinstance(fault, faults.MemberChange)), None)
+        with suppress(Skipped):
+            if change and plan.has_feature("members") and world.first.membership.ids == world.membership.ids:
+                self._operator.change(change)
+            elif "resets" in idle_features(plan, world.trace.counts):
+                self._hosts.end_processes(
+                    faults.Kill(at=0, nodes=(faults.LEADER,), down=plan.settings.heartbeat)
+                )
+            else:
+                return True
+        return False
 
     def inject(self, fault: AnyFault) -> None:
         """Inject a fault now, and record in the trace whether it was injected or skipped."""
@@ -99,6 +121,10 @@ class Nemesis:
         except Skipped:
             self.skipped[kind] += 1
             self.world.trace.note("net", "note", f"skipped: {kind}")
+            if (
+                self.world.plan.is_combined and faults.LEADER in fault.named_nodes()
+            ):  # a feature may depend on it
+                self.world.call_later(self.world.plan.settings.heartbeat, partial(self.inject, fault))
             return
         self.injected[kind] += 1
         self.world.trace.count(f"fault/{kind}")
@@ -140,6 +166,8 @@ class Nemesis:
                 return self._maintenance.start(fault, serial)
             case faults.ChangeClass():
                 return self._hosts.change_class(fault)
+            case faults.Deploy():
+                return self._deployments.start(fault)
             case faults.FailAlone():
                 return self._hosts.fail_alone(fault)
             case faults.DamageTables():

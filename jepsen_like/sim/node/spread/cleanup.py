@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import ClassVar
 
 from jepsen_like.sim.machines.topics import COMPACTED_TOPIC, encode_keys
-from jepsen_like.sim.node.clients.callers import Caller
+from jepsen_like.sim.node.clients.callers import OVERTIME, Caller
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
 from jepsen_like.sim.node.clients.producers import Producers
 from jepsen_like.sim.node.spread.committed_state import CommittedState
@@ -51,7 +51,7 @@ class _CleanedTopic(FeatureWorkload):
         world = caller.world
         client = KafkaClient(world, self.topic, world.network, world.plan.names)
         with suppress(TimeoutError):
-            async with asyncio.timeout_at(until):
+            async with asyncio.timeout_at(until + OVERTIME):
                 await self._create(world, client)
                 producer = await client.request(
                     "coordinator",
@@ -62,7 +62,7 @@ class _CleanedTopic(FeatureWorkload):
                     producer=-1,
                     epoch=-1,
                 )
-                while True:
+                while world.loop.time() < until or not any(map(self._must_remove, range(self._acknowledged))):
                     await self._produce(world, client, producer["producer"], producer["epoch"])
                     if client.random.random() < 0.3:
                         await self._read(world, client)

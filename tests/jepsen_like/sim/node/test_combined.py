@@ -8,7 +8,7 @@ import pytest
 from msgspec import structs
 from rich.console import Console
 
-from jepsen_like.faults import AddGroup, AtSplitStep, DamageTables, NewCluster
+from jepsen_like.faults import AddGroup, AtSplitStep, DamageTables, Deploy, NewCluster
 from jepsen_like.report import feature_pairs
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan, decode, encode
@@ -16,15 +16,16 @@ from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, draw, features
 from jepsen_like.sim.swarm.combined import generate_combined_plan
 from jepsen_like.sim.swarm.features import (
     FEATURES,
+    FIRST_BLOCKING_SEED,
     FIRST_TABLES_SEED,
-    FIRST_WITNESSES_SEED,
     choose_features,
     feature_gates,
     features_of,
-    pairs_met,
 )
 from raftlog import Context
+from raftlog.client.engine import blocking_attempts
 from raftlog.machine.builtin.outbox import Outbox
+from raftlog.machine.result import Kind, Result
 from statemachines.kv.history import History
 from statemachines.topics.compaction import Compactor
 from statemachines.topics.partition import Partition
@@ -55,7 +56,7 @@ def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
 
 
 def test_later_seeds_combine_tables_with_everything_except_history() -> None:
-    chosen = [{each.name for each in choose_features(FIRST_WITNESSES_SEED + number)} for number in range(500)]
+    chosen = [{each.name for each in choose_features(FIRST_BLOCKING_SEED + number)} for number in range(500)]
     counts = Counter(name for names in chosen if "tables" in names for name in names)
     assert {each.name for each in FEATURES} - counts.keys() == {"history"}
     assert min(counts.values()) >= 10
@@ -76,10 +77,35 @@ def test_lower_seeds_keep_their_encoding() -> None:
     assert b"combination" not in encode(draw(FIRST_COMBINED_SEED - 1, "node"))
 
 
-def test_only_features_that_took_effect_have_met() -> None:
-    coverage = {"event/event-handled": 3, "event/split-completed": 1}
-    met = pairs_met(plan_with("handlers", "timers", "splits"), coverage)
-    assert [pair.counter for pair in met] == ["pair/handlers+splits"]
+@pytest.mark.medium
+def test_a_run_is_invalid_if_a_feature_had_no_effect() -> None:
+    plan = plan_with("timers", "deployments")
+    added = tuple(each for each in plan.faults if isinstance(each, AddGroup))
+    result = run(structs.replace(plan, faults=added, span=2_000_000))
+    assert (result.outcome, result.problem) == ("invalid", "these features had no effect: deployments")
+    assert "pair/timers+deployments" not in result.coverage
+
+
+@pytest.mark.slow
+def test_a_deployment_ends_in_spite_of_slow_helpers_missing_code_and_a_power_failure() -> None:
+    plan = plan_with("deployments", "five", "levels", "blocking")
+    added = (each for each in plan.faults if isinstance(each, AddGroup))
+    deploy = Deploy(
+        at=1_000_000,
+        gap=0,
+        down=50_000,
+        goes_back=True,
+        helper_latency=30_000,
+        nodes=plan.names,
+        power_fails="crossed",
+    )
+    result = run(plan := structs.replace(plan, faults=(*added, deploy)))
+    assert result.outcome == "passed", result.problem
+    reached = (
+        "event/code-rolled-back event/old-code-returned effect/slow-helper effect/power-fails-when-crossed"
+    )
+    assert set(reached.split()) <= set(result.coverage)
+    assert run(plan) == result
 
 
 def test_an_excluded_pair_is_reported_and_neither_generated_nor_required(
@@ -148,6 +174,7 @@ def test_a_run_with_damaged_and_restored_tables_can_be_repeated() -> None:
         ("history", "F2", History, "add", lambda *_: False),
         ("retention", "F3", Partition, "count_expired", lambda self, *_: len(self._segments)),
         ("compaction", "F4", Compactor, "_keeps", lambda *_: False),
+        ("blocking", "G14", blocking_attempts, "_result_in", lambda *_: Result(Kind.OK, b"\x90")),
         ("tables", "F6", Context, "begin_again", lambda *_: None),
     ],
 )
