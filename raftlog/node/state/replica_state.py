@@ -307,9 +307,8 @@ class ReplicaState:
 
     def _report_origin(self, now: Micros) -> None:
         """Tell the core if the history of the code that produced the state (`Origin`) has changed."""
-        if (
-            origin := STANDBY_ORIGIN if self.apply_queue.is_standby else self.apply_queue.origin
-        ) is not self._origin:
+        origin = STANDBY_ORIGIN if self.apply_queue.is_standby else self.apply_queue.origin
+        if origin is not self._origin:
             self._origin, self._quarantine.origin_changed_at = origin, now
             self.raft.state_origin(origin, now)
 

@@ -125,6 +125,8 @@ async def test_newer_snapshot_survives_the_restore_of_an_older_one(world: Simula
 @pytest.mark.medium
 @restoring_test(seed=35)
 async def test_snapshot_of_a_replaced_state_is_not_used(world: SimulatedCluster) -> None:
+    await add(world, 1)  # so that the newest snapshot is outdated
+    await wait_for_equal_states(world)
     host = follower_of(world)
     replica, before = replica_of(host), snapshots_of(host)
     host.disk.hold("sync")
