@@ -92,6 +92,8 @@ def test_no_witnesses_count_in_a_committed_joint_membership() -> None:
 def test_only_a_follower_with_a_leader_confirms() -> None:
     assert follower().role.confirmation() == Witnesses(2, N2, (N1,)).confirmation_by(N1, GROUP)
     assert node().role.confirmation() is None
+    (core := follower()).step(AppendAccepted(group=GROUP, sender=N3, to=N1, term=3, match=0), 0)
+    assert (core.state.term, core.role.confirmation()) == (3, None)
     assert leader().role.confirmation() is None
 
 

@@ -1,8 +1,8 @@
-"""The decisions of a `Deployer` that whole clusters rarely reach, on a mock of its replica."""
+"""The decisions of `Deployer` and `Standby` that whole clusters rarely reach, on a mock of their replica."""
 
 from itertools import product
 from types import SimpleNamespace as Fake
-from unittest.mock import Mock, patch
+from unittest.mock import AsyncMock, Mock, call, patch
 
 import pytest
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from raftlog.core.deployment import (
     Switch,
     encode_record,
 )
+from raftlog.core.entry import EntryKind
 from raftlog.core.ids import EntryId
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL, Versions
@@ -188,3 +189,41 @@ def test_a_crossing_needs_recent_reports_and_ends_with_its_leadership():
         raft.leads, raft.state.term, switching = is_reelected, 2 + is_reelected, deployer.switching
         deployer.run(now)
         assert (raft.state.constraints.holds_log, deployer.switching is switching) == (False, False)
+
+
+def entry_naming(code, index):
+    return Fake(
+        kind=EntryKind.NO_OP, index=index, payload=encode_record(Switch(None, (), code)) if code else b""
+    )
+
+
+async def test_the_own_class_gets_only_the_state_right_before_its_switch():
+    base = Fake(meta=Fake(last=EntryId(1, 6)))
+    for code, superseded_at, crossed_at in product((None, OTHER, OWN), (6, 7), (5, 6)):
+        deployer, replica = deployer_with()
+        standby, state = deployer.standby, Fake(at=EntryId(1, crossed_at), machine=Till())
+        standby._base, standby._own_turn_after, standby._crossed_state = base, superseded_at, state
+        replica.raft.state.log.recent = Mock(return_value=[entry_naming(code, 7)])
+        is_due = (code, superseded_at) == (OWN, 6)
+        assert await standby._take_own_turn() == is_due
+        assert replica.take_over.mock_calls == [call(base, state if crossed_at == 6 else None)] * is_due
+        # A helper applies everything before the next such switch.
+        entries = [entry_naming(each, index) for index, each in enumerate((OWN, None, code), 7)]
+        standby._apply, replay = AsyncMock(), Fake(next_code=None)
+        await standby._apply_up_to_own_turn(replay, entries)
+        expected = (entries[:2], OWN) if code is OWN else (entries, None)
+        assert (standby._apply.call_args.args[1], replay.next_code) == expected
+
+
+async def test_a_standby_ignores_other_crossings_and_older_or_uncommitted_switches():
+    deployer, replica = deployer_with()
+    standby, at = deployer.standby, EntryId(2, 9)
+    for stage, code, is_orphaned in product((Stage.PREPARING, Stage.READY, Stage.FAILED), (OWN, OTHER), BOTH):
+        standby.stage, standby.crossing = stage, Crossing(at, code, Marked(9), is_orphaned=is_orphaned)
+        takes_part = stage is Stage.READY or (stage is Stage.PREPARING and is_orphaned)
+        assert standby._is_asked_to_cross == (takes_part and code is OWN)
+    assert not await standby._agrees_with_leader(Crossing(EntryId(2, 8), OWN), Fake(marked=Marked(8)))
+    for since in (7, 6):
+        standby.learn(Deployment(OTHER, since, 0))
+    replica.raft.state.committed = 8
+    assert (standby.deployment.since, standby._searchable) == (7, 8)

@@ -11,6 +11,7 @@ from raftlog.core.deployment import MARK, Record, Stage, encode_record
 from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.codes import LocalHelper
+from raftlog.node.deploying.standby import Standby
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.state.marks import Marks
 from raftlog.node.state.replay_check import ReplayCheck
@@ -104,6 +105,7 @@ async def test_without_any_old_code_only_a_verified_replay_serves(
 ):
     (host,) = world.hosts
     replica, paid = node_of(host).replica(0), []
+    monkeypatch.setattr(Standby, "_should_rehearse", False)  # a crossing can come before any rehearsal
     if own_records == "results":
         monkeypatch.setattr(ReplayCheck, "record_state", lambda *_: None)
     elif own_records == "none":

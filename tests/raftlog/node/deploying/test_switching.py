@@ -141,6 +141,10 @@ def test_crossings_agree_with_a_model():
             reports.pop(random.randint(2, 20), None)
             for node in random.sample(nodes, 2):
                 reports[node] = random_report(random, crossing.at, random.random() < share)
+            leader.role.transfer_target = 2  # the successor may already have appended the switch
+            switching.run(DEPLOYMENT, reports, now)
+            assert (leader.holds_log, leader.actions) == (True, []), seed
+            leader.role.transfer_target = None
             step = "abandon" if step == "transfer" else due_step(leader, crossing, voters, reports, now)
             steps[step, crossing.is_orphaned] += 1
             switching.run(DEPLOYMENT, reports, now)
@@ -152,6 +156,9 @@ def test_crossings_agree_with_a_model():
                 assert leader.actions.pop() in voters & having(reports, crossed=crossing.at), seed
             assert leader.actions == [(crossing.code, crossing)] * (step == "switch"), seed
             assert switching.switch_index == (crossing.at.index + 1) * (step == "switch"), seed
+        if step == "abandon":  # the old code gets time to serve
+            switching.run(DEPLOYMENT, reports | {1: CodeReport(0, 2)}, now)
+            assert not leader.actions, seed
     assert len(steps) == 8
 
 
