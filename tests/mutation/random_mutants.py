@@ -168,7 +168,7 @@ def main() -> int:
     parser.add_argument("--count", type=int, default=200)
     parser.add_argument("--only", default="", help="a regular expression for the names of mutants")
     parser.add_argument(
-        "--seconds", type=float, default=10, help="the CPU time after which a mutant survives"
+        "--seconds", type=float, default=30, help="the CPU time after which a mutant survives"
     )
     options, switches = parser.parse_args(), Switches()
     edits = [edit for target in TABLE["functions"].items() for edit in switches.rewrite(*target)]

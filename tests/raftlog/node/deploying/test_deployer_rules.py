@@ -113,6 +113,9 @@ def test_a_replica_reports_and_holds_what_its_standing_implies(standing):
     for code, is_unchecked in product((None, OWN), BOTH):
         deployer, replica = deployer_with(code, standing=standing)
         replica.is_to_be_replaced, replica.marks.wants_record, replica.marks.own = False, False, None
+        assert (deployer.accept(), bool(deployer.status.in_force)) == ([], bool(code))
+        deployer.on_applied(entry_naming(code, 5))
+        assert replica.replay.on_code_named.called == bool(code and replica.may.validate)
         deployer.set_unchecked(is_unchecked)
         assert replica.raft.state.constraints.holds_version == is_unchecked
         report, may = report_of(deployer, replica, is_served=False), replica.may
@@ -176,6 +179,9 @@ def test_a_leader_decides_only_after_applying_every_entry_that_may_be_a_switch(a
     deployer.run(0)
     steps = deployer.switching.run, deployer.switching.append_switch, replica.marks.lead
     assert {step.called for step in steps} == {applied == 9}
+    deployer.switching.run = lambda *_: setattr(deployer.switching, "switch_index", 10)
+    deployer.run(0)
+    assert deployer.switching.append_switch.call_count == (applied == 9), "that would undo the new switch"
 
 
 def test_a_crossing_needs_recent_reports_and_ends_with_its_leadership():
@@ -227,3 +233,12 @@ async def test_a_standby_ignores_other_crossings_and_older_or_uncommitted_switch
         standby.learn(Deployment(OTHER, since, 0))
     replica.raft.state.committed = 8
     assert (standby.deployment.since, standby._searchable) == (7, 8)
+
+
+def test_a_standby_with_a_long_log_asks_for_a_snapshot_that_it_can_get():
+    for why_no_state, is_served in product(("", "no sources"), BOTH):
+        deployer, replica = deployer_with()
+        deployer.standby.why_no_state, deployer.standby.stage = why_no_state, Stage.READY
+        report_of(deployer, replica, is_served=is_served)
+        raft, asks = replica.raft, bool(why_no_state or is_served)
+        assert (raft.request_snapshot.called, raft.cancel_snapshot_request.called) == (asks, not asks)
