@@ -75,6 +75,7 @@ async def test_a_sealed_parent_rejects_commands_when_it_applies_them_and_serves_
         late = Command(0, 0, 0, MACHINE, 1, encode_call(Visits.add, USERS[0]))
         assert await submit(node, [late], group).wait() == [SEALED]
         assert node.query(group, MACHINE, encode_call(Visits.count, USERS[0])) == SEALED
+        assert node.query_many(group, [(MACHINE, encode_call(Visits.count, USERS[0]))]) is None
         with pytest.raises(MachineNotChanged, match="is being split"):
             await leader_of(world).node.machines.remove("visits")
         await cancel_split(world, "visits")

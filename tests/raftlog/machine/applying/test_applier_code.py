@@ -3,7 +3,7 @@
 import pytest
 
 from jepsen_like.sim.machines.journals import Journals
-from raftlog.core.deployment import MARK, Record, Switch, encode_record
+from raftlog.core.deployment import MARK, Marked, Record, Switch, encode_record
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.calls import encode_call
@@ -72,3 +72,12 @@ def test_children_differ_if_a_switch_comes_between_two_divisions_of_a_sealed_sta
         digests.add(first.digest)
         parent.apply(switch(log, OLD))
     assert len(digests) == 3
+
+
+def test_a_state_restored_at_a_mark_is_checked_with_its_own_digest():
+    log, lived, lagging = Log(), Applier(Till, code=OLD), Applier(Till, code=OLD)
+    feed(lived, [switch(log, OLD), log.no_op(MARK), log.entry(PAY), log.no_op(MARK)])
+    feed(lagging, log.entries[:2])
+    lagging.restore(snapshot(lived))
+    with pytest.raises(ReplayDiffers):
+        lagging.apply(log.no_op(encode_record(Record(Marked(4, lived.digest ^ 1), ()))))

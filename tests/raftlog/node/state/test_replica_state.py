@@ -11,6 +11,7 @@ from raftlog.core.roles.follower import Follower
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.event import BEGINNING
 from raftlog.node.state.marks import Marks
+from raftlog.node.state.replay_check import ReplayCheck
 from raftlog.node.state.standing import Standing
 from tests.raftlog.node.deploying.support import Paid, Till, own_fees, pay, till_test
 from tests.support.cluster import as_member, call, client_of, leader_of, node_of
@@ -64,3 +65,30 @@ def test_an_unverified_leader_fires_its_timers_only_afterwards(nodes):
         await until(lambda: own_fees(leader) == [1])
 
     scenario()
+
+
+@pytest.mark.parametrize("has_fault", [False, True])
+@till_test(nodes=1)
+async def test_no_checkpoint_replaces_a_log_with_an_unaccepted_fault(world, has_fault):
+    saved = node_of(leader_of(world)).replica(0).snapshot_schedule.capture_checkpoint = Mock()
+    with patch.object(ReplayCheck, "has_fault", has_fault), patch.object(Applier, "is_at_checkpoint", True):
+        await pay(world, 1)
+    assert saved.called is not has_fault
+
+
+@till_test(nodes=1)
+async def test_no_query_sees_a_state_before_an_entry_that_the_node_has_acted_on(world):
+    node = node_of(leader_of(world))
+    node.replica(0).state.require_index(node.applied(0) + 1)
+    assert node.query(0, 1, encode_call(Till.read)).kind is Kind.FAILED
+    await pay(world, 1)
+    assert node.query(0, 1, encode_call(Till.read)).kind is Kind.OK
+
+
+@till_test()
+async def test_a_batch_of_queries_does_not_bypass_the_quarantine(world):
+    node, calls = node_of(leader_of(world)), [(1, encode_call(Till.read))]
+    node.replica(0).state._quarantine.add_unconfirmed(node.applied(0), node.clock.monotonic())
+    assert node.query_many(0, calls) is None
+    await pay(world, 1)
+    assert node.query_many(0, calls)
