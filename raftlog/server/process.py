@@ -6,7 +6,6 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Iterator
 from contextlib import AsyncExitStack, suppress
 from types import FrameType
 
@@ -25,6 +24,7 @@ from raftlog.transport.tls import BadTlsFiles
 from raftlog.util.picklable_error import Portable
 from raftlog.util.process_limits import raise_file_limit
 from raftlog.util.text import describe_error, error_location
+from raftlog.util.tracebacks import leaf_errors
 
 EXPECTED_ERRORS = (
     CannotServe,
@@ -169,12 +169,4 @@ def describe_failure(cause: BaseException) -> str:
 
 def first_cause(error: BaseException) -> BaseException:
     """Pick the error to report from an exception group, preferring an external cause to its consequences."""
-    return min(_leaf_errors(error), key=lambda leaf: not isinstance(leaf, EXPECTED_ERRORS))
-
-
-def _leaf_errors(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaf_errors(inner)
-    else:
-        yield error
+    return min(leaf_errors(error), key=lambda leaf: not isinstance(leaf, EXPECTED_ERRORS))

@@ -43,3 +43,10 @@ def _first_frame_of_user(step: TracebackType | None) -> TracebackType | None:
     while step is not None and step.tb_frame.f_code.co_filename.startswith(callers):
         step = step.tb_next
     return step
+
+
+def leaf_errors(error: BaseException) -> list[BaseException]:
+    """Flatten nested exception groups. Any other exception is its own only leaf."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in leaf_errors(inner)]
+    return [error]

@@ -14,7 +14,7 @@ import pytest
 import raftlog
 from raftlog.core.versions import LEVEL
 from tests.support import ROOT
-from tests.support.processes import TIMEOUT
+from tests.support.processes import run_program
 
 PREVIOUS_COMMIT = "ed6a27e4e65133987f3e04aab3258d5552ad9593"
 """The commit of the previous release. CONTRIBUTING.md says when to change it."""
@@ -75,15 +75,7 @@ def _has_commit(commit: str) -> bool:
 
 
 def _run_python(source: Path, *arguments: str) -> str:
-    done = subprocess.run(
-        [sys.executable, "-P", *arguments],
-        env=_environment(source),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
-    )
+    done = run_program([sys.executable, "-P", *arguments], env=_environment(source), stdin=subprocess.DEVNULL)
     assert done.returncode == 0, f"{' '.join(arguments)}: {done.stdout}{done.stderr}"
     return done.stdout
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftlog.client.cluster_file import reserve_ports
 from tests.support.preloading import shell_path
-from tests.support.processes import TIMEOUT
+from tests.support.processes import program_output
 
 
 class Hosts:
@@ -32,18 +32,12 @@ class Hosts:
 
     def run(self, script: str) -> str:
         """Run a script whose commands must all succeed, and return its output."""
-        done = subprocess.run(
+        return program_output(
             ["bash", "-ec", self.localize(script)],
             cwd=self._folder,
             env=self.environment,
             stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT,
-            check=False,
         )
-        assert done.returncode == 0, (script, done.stdout, done.stderr)
-        return done.stdout
 
     @contextmanager
     def running(self, command: str) -> Iterator[subprocess.Popen]:

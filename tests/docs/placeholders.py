@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from tests.docs.pages import blocks
-from tests.raftlog.archive.archiver_process import succeed
+from tests.support.processes import succeed
 
 
 def run_section(page: str, anchor: str, values: Mapping[str, str | Path]) -> list[str]:

@@ -19,7 +19,7 @@ from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from tests.docs.pages import python_blocks
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT
+from tests.support.processes import TIMEOUT, run_program
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -134,9 +134,7 @@ def test_ctrl_c_ends_uvicorn_whether_web_sockets_were_closed_or_are_open(folder,
 @pytest.mark.parametrize("program", [TWO_TEST_CLIENTS, ENDS_IN_SEVERAL_WAYS], ids=["TestClient", "exits"])
 def test_a_program_leaves_no_session(folder, sessions, program):
     command = [sys.executable, "-c", program]
-    done = subprocess.run(
-        command, cwd=folder, capture_output=True, text=True, timeout=4 * TIMEOUT, check=False
-    )
+    done = run_program(command, cwd=folder, timeout=4 * TIMEOUT)
     assert (done.returncode, done.stderr) == (0, "")
     wait_until(lambda: not sessions(), TIMEOUT)
 

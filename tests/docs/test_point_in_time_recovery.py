@@ -14,8 +14,7 @@ from statemachines.sql import Sql, Statement
 from tests.docs.pages import python_blocks
 from tests.docs.placeholders import run_section
 from tests.docs.shop import Shop
-from tests.raftlog.archive.archiver_process import succeed
-from tests.support.processes import TIMEOUT
+from tests.support.processes import TIMEOUT, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

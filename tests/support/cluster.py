@@ -148,6 +148,16 @@ class SimulatedCluster:
         for host in self.hosts:
             await host.stop()
 
+    async def crash(self) -> None:
+        """Cut the power of all nodes."""
+        for host in self.hosts:
+            await host.crash()
+
+    async def start_again(self) -> None:
+        """Start all nodes from their disks, after `stop` or `crash`."""
+        for host in self.hosts:
+            await host.start()
+
     def note(self, host: str, text: str, fields: Mapping[str, object]) -> None:
         """Add an event to `log`, which is shown when a test fails."""
         self.log.append(f"{self.loop.time():.6f} {host} {text} {dict(fields)}")
@@ -409,6 +419,13 @@ def value(result: Result) -> int:
     return decode_result(Tally.read, result)
 
 
+def sim_loop() -> SimLoop:
+    """The loop in virtual time."""
+    loop = asyncio.get_running_loop()
+    assert isinstance(loop, SimLoop), "a simulation"
+    return loop
+
+
 def node_of(host: Host) -> Node:
     """Return the node of a host, which must be running."""
     assert host.node is not None, f"{host.name} does not run"
@@ -439,6 +456,10 @@ def leader_of(world: SimulatedCluster) -> Host:
     leader = current_leader(world)
     assert leader is not None, "no node leads"
     return leader
+
+
+def followers_of(world: SimulatedCluster) -> list[Host]:
+    return [host for host in world.hosts if host is not leader_of(world)]
 
 
 def follower_of(world: SimulatedCluster) -> Host:

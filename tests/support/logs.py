@@ -104,3 +104,8 @@ def value_of(result: Result) -> int:
 def feed(applier: Applier, entries: Sequence[Entry]) -> list[list[Result]]:
     """Apply entries in order, and return the results of each entry."""
     return [applier.apply(entry) for entry in entries]
+
+
+def snapshot(state: Applier | StateMachine) -> list[bytes]:
+    """Return the chunks of a snapshot."""
+    return list(state.write(state.capture()))

@@ -56,21 +56,36 @@ def raftlog(*arguments: str | Path) -> CommandResult:
     return CommandResult(code, *(stream.buffer.getvalue().decode() for stream in (out, err)))
 
 
+def succeed(*arguments: str | Path) -> str:
+    """Run a `raftlog` command in this process, assert that it succeeds, and return its output."""
+    done = raftlog(*arguments)
+    assert done.code == 0, done.out + done.err
+    return done.out
+
+
+def run_program(command: Any, timeout: float = TIMEOUT, **options: Any) -> subprocess.CompletedProcess[str]:
+    """Run any program and capture its output as text. The options are those of `subprocess.run`."""
+    return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False, **options)
+
+
+def program_output(command: Any, **options: Any) -> str:
+    """Run a program, assert that it succeeds, and return its standard output."""
+    done = run_program(command, **options)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
 def process(
     *arguments: str | Path, environ: Mapping[str, str] | None = None, python: tuple[str, ...] = ()
 ) -> CommandResult:
     """Run a `raftlog` command in a subprocess. Use this for commands such as `serve`, which change interpreter
     settings.
     """
-    done = subprocess.run(
+    done = run_program(
         [sys.executable, *python, "-m", "raftlog", *map(str, arguments)],
         cwd=ROOT,
         env={**os.environ, **(environ or {})},
         stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=TIMEOUT,
-        check=False,
     )
     return CommandResult(done.returncode, done.stdout, done.stderr)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import preloading
-from tests.support.processes import process, running_node
+from tests.support.processes import process, run_program, running_node
 
 pytestmark = [
     pytest.mark.medium,
@@ -48,13 +48,10 @@ def test_a_shell_gets_the_output_and_exit_code_of_a_fork(tmp_path):
     (tmp_path / "spy.py").write_text(
         "import os\nprint(input(), open('/proc/self/cmdline').read(), flush=True)\nos._exit(7)"
     )
-    done = subprocess.run(
+    done = run_program(
         ["sh", "-c", "echo typed | raftlog serve --data-dir data --machine spy:Missing"],
         cwd=tmp_path,
         env={**os.environ, "PATH": preloading.shell_path()},
-        capture_output=True,
-        text=True,
-        check=False,
     )
     assert (done.returncode, done.stdout.split()[0]) == (7, "typed")
     assert "parents.py" in done.stdout

@@ -21,6 +21,7 @@ from jepsen_like.real.rehearsal.loads import LOADS, RunningLoad
 from jepsen_like.real.rehearsal.monitor import Monitor, check_metrics
 from jepsen_like.real.rehearsal.report import LoadResult, Options, Report, Violation
 from raftlog import CallFailed, CallUnknown, Client
+from raftlog.util.tracebacks import leaf_errors
 from statemachines.kv import KeyValue
 
 REPORT = "report.json"
@@ -76,7 +77,7 @@ class _Rehearsal:
             self._monitor.check_programs()
         except* Violation as group:
             context = f" (latest disturbances: {', '.join(self._latest.values())})" if self._latest else ""
-            violations += [f"at {self._now():.0f} s{context}: {error}" for error in _leaves(group)]
+            violations += [f"at {self._now():.0f} s{context}: {error}" for error in leaf_errors(group)]
         return violations
 
     def report(self, violations: list[str]) -> Report:
@@ -209,11 +210,3 @@ async def _in_background(*coroutines: Coroutine[Any, Any, None]) -> AsyncIterato
 def _shuffled_cycles(names: Sequence[str], random: Random) -> Iterator[str]:
     while True:
         yield from random.sample(names, len(names))
-
-
-def _leaves(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    else:
-        yield error

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT
+from tests.support.processes import TIMEOUT, run_program
 
 _ENTER = """set -e
 root=$1 home=$2 shared=$3; shift 3
@@ -113,9 +113,7 @@ class Sandbox:
     ) -> subprocess.CompletedProcess[str]:
         """Run a command on a host, as `docker exec` does."""
         words = self._on(host, shlex.split(command) if isinstance(command, str) else command)
-        done = subprocess.run(
-            words, env=_environment(env), capture_output=True, text=True, timeout=TIMEOUT, check=False
-        )
+        done = run_program(words, env=_environment(env))
         assert not (check and done.returncode), f"{command}: {done.stdout}{done.stderr}"
         return done
 

@@ -10,6 +10,7 @@ from tests.integration.deployment.sandbox import Sandbox
 from tests.integration.docker.compose_file import COMPOSE, NODES
 from tests.support import ROOT
 from tests.support.polling import wait_until
+from tests.support.processes import run_program
 
 pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.linux]
 
@@ -20,9 +21,7 @@ def test_compose_accepts_the_file() -> None:
             shutil.which(compose[0])
             and not subprocess.run([*compose, "version"], capture_output=True, check=False).returncode
         ):
-            done = subprocess.run(
-                [*compose, "--profile=test", "config"], cwd=ROOT, capture_output=True, text=True, check=False
-            )
+            done = run_program([*compose, "--profile=test", "config"], cwd=ROOT)
             assert (done.returncode, done.stderr) == (0, "")
             assert "7083" in done.stdout
             return

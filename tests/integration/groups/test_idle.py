@@ -169,8 +169,7 @@ async def test_state_of_a_removed_machine_is_freed_without_the_collector(world: 
 async def test_elections_that_outlast_their_timeouts_are_given_more_time(world: SimulatedCluster) -> None:
     """As when hundreds of groups elect at once on a busy processor; a slow disk has the same effect."""
     await with_idle_groups(world, 3)
-    for host in world.hosts:
-        await host.crash()
+    await world.crash()
     for host in world.hosts:
         await host.start()
         slow_down_syncs(host, 2.1)

@@ -4,7 +4,6 @@ import errno
 import fcntl
 import os
 import re
-import subprocess
 import sys
 from pathlib import Path
 
@@ -12,6 +11,7 @@ import pytest
 
 from raftlog.util.fsync import sync_contents, sync_file
 from tests.support import ROOT
+from tests.support.processes import run_program
 
 PROGRAM = """
 import asyncio, os, resource, subprocess, sys
@@ -65,14 +65,7 @@ def test_a_cluster_works_and_every_sync_is_a_full_one(tmp_path: Path) -> None:
         "PYTHONPATH": str(ROOT / "tests/integration/not_linux"),
         "NOT_LINUX_SYNCS": str(syncs),
     }
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM],
-        cwd=tmp_path,
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_program([sys.executable, "-c", PROGRAM], cwd=tmp_path, env=environment)
     assert (done.returncode, done.stdout) == (0, "before the fork, and in it\n"), done.stderr
     assert (tmp_path / "locked").exists()
     assert set(syncs.read_text().split()) == {"F_FULLFSYNC"}

@@ -11,7 +11,7 @@ from raftlog.testing.loop import run
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, restored
 from tests.support.cluster import run_cluster
 from tests.support.placement import add_placed, hosts_of, increment, wait_until_balanced
-from tests.support.processes import raftlog
+from tests.support.processes import raftlog, succeed
 from tests.support.tally import Tally
 
 WIDE, SINGLE = 1, 2
@@ -117,10 +117,9 @@ def test_salvage_names_a_lost_group_and_writes_nothing(tmp_path, words, loss):
 
 
 def test_log_distinguishes_deleted_replicas():
-    verified = raftlog("log", "verify", "left")
-    assert verified.code == 0
-    assert "stored on other nodes only: single" in verified.out
-    assert "begun at the next start" not in verified.out
+    output = succeed("log", "verify", "left")
+    assert "stored on other nodes only: single" in output
+    assert "begun at the next start" not in output
     for directory, phases in [("outdated", [None]), ("left", ["deleted"]), ("returned", ["deleted", None])]:
         records = map(json.loads, raftlog("log", "dump", directory, "--json").out.splitlines())
         marks = (

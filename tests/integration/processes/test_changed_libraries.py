@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT, RunningNode, raftlog, running_node
+from tests.support.processes import TIMEOUT, RunningNode, raftlog, running_node, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -67,9 +67,8 @@ class Hosts(ExitStack):
         return node
 
     def add(self) -> int:
-        done = raftlog("call", "add", "--node", self.addresses[0], "--timeout", str(TIMEOUT))
-        assert done.code == 0, done
-        return int(done.out)
+        output = succeed("call", "add", "--node", self.addresses[0], "--timeout", str(TIMEOUT))
+        return int(output)
 
     def have_logged(self, text: str) -> bool:
         return any(text in line for node in self.nodes.values() for line in node.lines)

@@ -17,7 +17,15 @@ from raftlog.admin import Operator
 from raftlog.admin.backup.reader import BackupReader
 from raftlog.machine.applying.applier import Applier
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT, RunningNode, initialise_cluster, raftlog, running_node
+from tests.support.processes import (
+    TIMEOUT,
+    RunningNode,
+    initialise_cluster,
+    raftlog,
+    run_program,
+    running_node,
+    succeed,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -78,13 +86,10 @@ def environment(code: Path) -> dict[str, str]:
 
 def run(code: Path, *words: str | Path, **variables: str) -> subprocess.CompletedProcess[str]:
     """Run a command in a process of its own, which imports the class from `code`."""
-    return subprocess.run(
+    return run_program(
         [sys.executable, "-m", "raftlog", *map(str, words)],
         env={**os.environ, **environment(code), **variables},
-        capture_output=True,
-        text=True,
         timeout=4 * TIMEOUT,
-        check=False,
     )
 
 
@@ -97,12 +102,6 @@ def node_with(code: Path, directory: Path, *flags: str, **variables: str) -> Ite
 
 def address_of(node: RunningNode) -> str:
     return str(node.event("listening")["address"])
-
-
-def succeed(*words: str | Path) -> str:
-    done = raftlog(*words)
-    assert done.code == 0, done
-    return done.out
 
 
 def total_in(backup: Path) -> int:

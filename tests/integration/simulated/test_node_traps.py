@@ -10,7 +10,6 @@ import pytest
 from raftlog.core.ids import META_GROUP, Boot, RequestId
 from raftlog.core.settings import Settings
 from raftlog.machine.result import Kind, Refusal
-from raftlog.testing.loop import SimLoop
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer.codec import encode_frame
@@ -28,6 +27,7 @@ from tests.support.cluster import (
     node_of,
     read,
     run_cluster,
+    sim_loop,
     submit,
     value,
     wait_for_equal_counters,
@@ -39,13 +39,6 @@ from tests.support.cluster import (
 def run_out_of_memory() -> Never:
     """What a command does where no memory is left."""
     raise MemoryError("no memory left")
-
-
-def sim_loop() -> SimLoop:
-    """The loop in virtual time."""
-    loop = asyncio.get_running_loop()
-    assert isinstance(loop, SimLoop), "a simulation"
-    return loop
 
 
 @pytest.mark.medium

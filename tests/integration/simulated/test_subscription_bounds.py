@@ -83,12 +83,10 @@ async def test_now_is_that_of_the_machine_that_emits(world):
 async def test_until_ends_a_wait_also_while_no_node_answers(world, client):
     await say(client, 1, 2)
     assert [each.word async for each in client.subscribe(Said, until=asyncio.sleep(30))] == words(1, 2)
-    for host in world.hosts:
-        await host.crash()
+    await world.crash()
     async with asyncio.timeout(6):
         assert [each async for each in client.subscribe(Said, until=asyncio.sleep(1))] == []
-    for host in world.hosts:
-        await host.start()
+    await world.start_again()
 
 
 @scenario_test(seed=1)

@@ -112,8 +112,7 @@ async def test_c9_no_event_is_lost_when_all_nodes_lose_power(world: SimulatedClu
     for host in world.hosts:
         assert host.node.status().snapshot >= 100, "no snapshot: no test"
         await host.crash()
-    for host in world.hosts:
-        await host.start()
+    await world.start_again()
     for host in world.hosts:
         async with client_of(world, f"c-{host.name}", [host]) as other:
             try:

@@ -68,11 +68,9 @@ async def test_timers_outlast_a_power_failure_and_a_clock_that_jumps_ahead(world
     for _ in range(10):
         await call(world, encode_call(Alarms.cancel, "none"))
     await until(lambda: all(node_of(host).status().snapshot > 2 for host in world.hosts))
-    for host in world.hosts:
-        await host.crash()
+    await world.crash()
     world.clock.skew_wall(86_400 * SECOND)
-    for host in world.hosts:
-        await host.start()
+    await world.start_again()
     await wait_for_leader(world)
     assert 2 < await seconds_until_rung(world, "tea") < 3.1
 

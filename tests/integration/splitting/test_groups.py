@@ -42,10 +42,8 @@ async def test_the_first_state_machine_is_split_twice_and_survives_a_power_cut(w
     await wait_for_states(world, await split_machine(world, "visits", 2), 1)
     groups = await split_machine(world, "visits", 12, keep_parents=1)
     await until(lambda: all(seal.is_released for seal in seals_of(world, 0)))
-    for host in world.hosts:
-        await host.crash()
-    for host in world.hosts:
-        await host.start()
+    await world.crash()
+    await world.start_again()
     await wait_for_states(world, groups, 2)
     await wait_until_balanced(world)
     assert [group.name for group in group_list(world).groups] == [f"visits.{shard}" for shard in range(12)]

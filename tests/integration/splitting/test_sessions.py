@@ -115,12 +115,10 @@ async def test_an_outage_of_the_whole_cluster_ends_no_session(world):
     async with client_of(world, "c", session_ttl=5, deadline=60) as client:
         for key in KEYS[:2]:
             await own(client, key)
-        for host in world.hosts:
-            await host.crash()
+        await world.crash()
         write = asyncio.create_task(own(client, KEYS[2]))
         await asyncio.sleep(15)
-        for host in world.hosts:
-            await host.start()
+        await world.start_again()
         await write
         assert await client.call(KeyValue.count) == 3
 

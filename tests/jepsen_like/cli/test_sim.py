@@ -18,6 +18,7 @@ from jepsen_like.sim.swarm import draw
 from jepsen_like.util.exit_codes import Exit
 from tests.jepsen_like.sim.campaign import fake_simulator
 from tests.jepsen_like.sim.campaign.fake_simulator import failing_seeds
+from tests.support.processes import program_output
 
 SEEDS = ["--first-seed", "1", "--seeds", "10"]
 
@@ -270,11 +271,11 @@ def test_ctrl_c_ends_a_campaign_with_its_ledger_whole(tmp_path: Path) -> None:
 
 def test_help_lists_every_command_and_imports_none() -> None:
     code = "import sys; from jepsen_like.cli import run; run(['--help']); print('jepsen_like.sim.core' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
-    *lines, imported = done.stdout.splitlines()
+    output = program_output([sys.executable, "-c", code])
+    *lines, imported = output.splitlines()
     assert imported == "False"
     for name in ("sim", "replay", "shrink", "verify", "soak", "explore", "mutants", "check"):
-        assert any(line.startswith(f"  {name} ") for line in lines), done.stdout
+        assert any(line.startswith(f"  {name} ") for line in lines), output
 
 
 def test_a_subcommand_that_cannot_be_loaded_does_not_disable_the_others(

@@ -1,7 +1,6 @@
 """State machines for the tests of `simulate`: correct ones, and some with one bug each."""
 
 from collections.abc import Iterable, Iterator
-from typing import Any
 
 from raftlog import Context, Kind, Machine, MachineError, Result, StateMachine, command, query
 
@@ -81,8 +80,3 @@ class WritesWhenAsked(Counter):
     def read(self) -> int:
         self.asked += 1
         return self.asked
-
-
-def three_at_most(machines: Any) -> bool:
-    """An invariant that answers."""
-    return all(machine.value <= 3 for machine in machines)

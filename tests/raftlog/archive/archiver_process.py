@@ -8,7 +8,6 @@ from pathlib import Path
 
 from tests.support import ROOT
 from tests.support.polling import wait_until
-from tests.support.processes import raftlog
 
 
 @contextmanager
@@ -23,9 +22,3 @@ def archiver(log: Path, *arguments: str | Path) -> Iterator[subprocess.Popen]:
         finally:
             process.terminate()
     assert process.returncode == 0, log.read_text()
-
-
-def succeed(*arguments: str | Path) -> str:
-    done = raftlog(*arguments)
-    assert done.code == 0, done.out + done.err
-    return done.out

@@ -101,8 +101,8 @@ def damage_in(place: Path, **options) -> list[str]:
     return list(find_problems(Archive(place, on_note=lambda text: None, **options).history))
 
 
-async def run_once(world, place):
-    return await Archiver(world, place, once=True).start().task
+async def run_once(world, place, **options):
+    return await Archiver(world, place, once=True, **options).start().task
 
 
 def gaps(world):

@@ -24,10 +24,10 @@ from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
 from statemachines.topics.link_state import FillLink, TableLink
 from statemachines.topics.messages import Part
-from tests.raftlog.archive.archiver_process import archiver, succeed
+from tests.raftlog.archive.archiver_process import archiver
 from tests.support import ROOT
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT, initialise_cluster, raftlog, running_node
+from tests.support.processes import TIMEOUT, initialise_cluster, raftlog, run_program, running_node, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -127,9 +127,7 @@ def test_each_stretch_names_its_code_and_runs_with_it(tmp_path, monkeypatch) -> 
     def run(*words: str, typed: str = "") -> subprocess.CompletedProcess:
         command = [sys.executable, "-m", "raftlog", *words]
         environment = {**os.environ, "RAFTLOG_ARCHIVE": str(place), "PYTHONDONTWRITEBYTECODE": "1"}
-        return subprocess.run(
-            command, cwd=tmp_path, env=environment, input=typed, capture_output=True, text=True, check=False
-        )
+        return run_program(command, cwd=tmp_path, env=environment, input=typed)
 
     def start_node():
         environment = {"PYTHONPATH": str(tmp_path), "PYTHONDONTWRITEBYTECODE": "1"}

@@ -20,11 +20,6 @@ UPLOADS = Path.home() / "uploads"
 GETENV = ctypes.CFUNCTYPE(ctypes.c_char_p, ctypes.c_char_p)(("getenv", ctypes.CDLL(None)))
 
 
-def take_locale() -> None:
-    """As programs do when they start."""
-    locale.setlocale(locale.LC_ALL, "")
-
-
 class Numbering:
     """Counts for the whole process."""
 
@@ -53,21 +48,6 @@ class Labels(Machine):
     def label(self) -> str:
         """A color."""
         return next(COLORS)
-
-
-class Coupons(Machine):
-    """Notes an object that has no text."""
-
-    log: list[str]
-
-    def __init__(self) -> None:
-        self.log = []
-
-    @command
-    def redeem(self) -> None:
-        """Once."""
-        coupon = object()
-        self.log.append(f"redeemed {coupon}")
 
 
 class Cache(Machine):

@@ -1,10 +1,11 @@
 """SIGTERM during a command that writes a file."""
 
 import signal
-import subprocess
 import sys
 
 import pytest
+
+from tests.support.processes import run_program
 
 PROGRAM = """
 import asyncio, signal, sys
@@ -29,7 +30,7 @@ main(["backup", "--to", sys.argv[2]])
 @pytest.mark.parametrize("on_sigint", ["default_int_handler", "SIG_IGN"])
 def test_a_terminated_backup_leaves_no_file(tmp_path, on_sigint):
     command = [sys.executable, "-c", PROGRAM, on_sigint, tmp_path / "b"]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    result = run_program(command)
     assert (result.returncode, result.stderr) == (-signal.SIGTERM, "")
     assert not list(tmp_path.iterdir())
 
@@ -48,6 +49,6 @@ main(["kv", "export", "--output", sys.argv[1]])
 @pytest.mark.real
 def test_a_terminated_export_leaves_no_file(tmp_path):
     command = [sys.executable, "-c", EXPORT_PROGRAM, tmp_path / "keys"]
-    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    result = run_program(command)
     assert (result.returncode, result.stderr) == (-signal.SIGTERM, "")
     assert not list(tmp_path.iterdir())

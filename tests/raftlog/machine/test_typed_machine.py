@@ -43,10 +43,6 @@ class Point:
     y: int = 0
 
 
-class Tag(msgspec.Struct):
-    text: str
-
-
 class Late(MachineError):
     by: float
     where: Point

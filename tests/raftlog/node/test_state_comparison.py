@@ -12,6 +12,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
 from raftlog.node import Node, state_comparison
 from raftlog.node.membership.leadership_transfer import NewLeader
+from tests.raftlog.node.state.support import FailingOnce
 from tests.support.cluster import (
     SMALL,
     Host,
@@ -111,16 +112,6 @@ async def test_fenced_leader_answers_nothing_after_a_transfer(world: SimulatedCl
     wrong.disk.release("sync")
     [answer] = await answers.wait()
     assert answer.kind is Kind.UNKNOWN, f"it says {answer}"
-
-
-class FailingOnce(dict[str, int]):
-    """Counters of a node whose file system has failed, once."""
-
-    def __setitem__(self, name: str, count: int) -> None:
-        if name == "unlucky" and name not in self:
-            super().__setitem__(name, 0)
-            raise OSError(5, "no other node has met it")
-        super().__setitem__(name, count)
 
 
 @pytest.mark.medium

@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import os
-import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.storage import DiskError, DiskFull, LocalDisk, StorageRefused
+from tests.support.processes import run_program
 
 
 async def test_w14_syscalls_that_move_one_byte_are_repeated(
@@ -108,9 +108,7 @@ def test_a_directory_belongs_to_one_process(tmp_path: Path) -> None:
         "from raftlog.storage import LocalDisk",
         f"LocalDisk(Path({str(directory)!r}))",
     )
-    other = subprocess.run(
-        [sys.executable, "-c", "; ".join(lines)], capture_output=True, text=True, check=False
-    )
+    other = run_program([sys.executable, "-c", "; ".join(lines)])
     assert f"in use by process {os.getpid()}" in other.stderr
     asyncio.run(disk.close())
     again = LocalDisk(directory)

@@ -1,7 +1,6 @@
 """Disks that lose all unsynced data when their process is killed, like a machine without power."""
 
 import asyncio
-import subprocess
 import sys
 from pathlib import Path
 from random import Random
@@ -12,6 +11,7 @@ from raftlog.storage import LocalDisk, Wal, load_or_create
 from raftlog.storage.directory.identity import load_identity
 from tests.raftlog.storage.tracked_storage import G0, FixedClock, entries_in_term
 from tests.support import ROOT
+from tests.support.processes import run_program
 
 SCRIPT = """
 import asyncio, os, signal, sys
@@ -61,13 +61,7 @@ async def found_in(directory: Path) -> tuple[int, list[str]]:
 @pytest.mark.real
 @pytest.mark.parametrize("kind, last", [("volatile", 20), ("unsynced", 0)])
 def test_a_killed_process_loses_only_unsynced_writes(kind: str, last: int, tmp_path: Path) -> None:
-    ended = subprocess.run(
-        [sys.executable, "-c", SCRIPT, kind, str(tmp_path)],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    ended = run_program([sys.executable, "-c", SCRIPT, kind, str(tmp_path)], cwd=ROOT)
     assert ended.returncode == -9, ended.stderr
     found, names = asyncio.run(found_in(tmp_path))
     assert found == last

@@ -14,6 +14,7 @@ from raftlog.transport import grpc_options
 from raftlog.transport.grpc_options import open_channel, server_options
 from raftlog.transport.limits import TransportLimits
 from tests.support import ROOT
+from tests.support.processes import program_output
 
 pytestmark = pytest.mark.real
 TIMEOUT = 15.0
@@ -76,14 +77,7 @@ def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
     program = (
         "import asyncio, tests.raftlog.transport.test_grpc_options as t; asyncio.run(t.change_host_address())"
     )
-    done = subprocess.run(
-        [*within, tmp_path / "hosts", sys.executable, "-c", program],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
+    program_output([*within, tmp_path / "hosts", sys.executable, "-c", program], cwd=ROOT)
 
 
 @pytest.mark.medium

@@ -1,12 +1,12 @@
 """Limits on memory and files, and large stacks. Each test of stacks has a process, since the setting is global."""
 
 import resource
-import subprocess
 import sys
 
 import pytest
 
 from raftlog.util import process_limits
+from tests.support.processes import program_output
 
 pytestmark = [pytest.mark.medium, pytest.mark.real, pytest.mark.linux]
 
@@ -35,9 +35,7 @@ run()
 
 
 def output_of(script):
-    return subprocess.run(
-        [sys.executable, "-c", START + script], capture_output=True, text=True, check=True
-    ).stdout
+    return program_output([sys.executable, "-c", START + script])
 
 
 def test_sqlite_survives_the_deepest_values_that_fit_into_a_command():

@@ -2,11 +2,12 @@
 
 import os
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.processes import run_program
 
 pytestmark = [pytest.mark.medium, pytest.mark.real, pytest.mark.new_interpreters]
 
@@ -23,7 +24,7 @@ AS_PID_1 = ["unshare", "--user", "--map-root-user", "--pid", "--fork"]
 def run(tmp_path, prelude, *command):
     (tmp_path / "sitecustomize.py").write_text(prelude)
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    return run_program(command, env=environment)
 
 
 @pytest.mark.parametrize("arguments", [[SCRIPT], ["-m", "raftlog", "status"], ["-u", "-m", "jepsen_like"]])

@@ -12,6 +12,7 @@ from statemachines.sql.dump import dump_file
 from statemachines.sql.script_runner import ScriptRunner
 from statemachines.sql.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient, connect
+from tests.support.logs import snapshot
 
 SET = "pragma user_version = -3; pragma application_id = 77;"
 
@@ -32,10 +33,6 @@ class LevelClient(LocalClient):
 def header(machine: Sql) -> list[Any]:
     answers = machine.select([Statement("pragma user_version"), Statement("pragma application_id")])
     return [each.rows[0][0] for each in answers]
-
-
-def snapshot(machine: Sql) -> list[bytes]:
-    return list(machine.write(machine.capture()))
 
 
 @pytest.mark.parametrize("in_file", [False, True])

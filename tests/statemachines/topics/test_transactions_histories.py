@@ -7,6 +7,7 @@ import pytest
 
 from statemachines.topics import Topics
 from tests.support import ROOT
+from tests.support.processes import program_output
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -49,6 +50,5 @@ def test_transactions_are_whole_and_last(raft_cluster, tmp_path, rounds):
         clients.kill()
         clients.wait()
     check = [sys.executable, "-m", "jepsen_like", "check", "--model", "transactional-log", history]
-    verdict = subprocess.run(check, capture_output=True, text=True, check=False)
-    assert verdict.returncode == 0, verdict.stdout + verdict.stderr
+    program_output(check)
     raft_cluster.check()

@@ -1,7 +1,7 @@
 """A simulated host: starts, stops and kills its node's process, and checks that faults explain each crash."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextvars import Context
 from functools import partial
 from typing import NamedTuple
@@ -27,6 +27,7 @@ from raftlog.storage import DiskError, DiskFull, LogDamaged, StorageRefused
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.server import SimServer
 from raftlog.util.failpoints import FailpointCrash, FailpointError, Failpoints, Rule
+from raftlog.util.tracebacks import leaf_errors
 
 
 class RemovedDisk(NamedTuple):
@@ -205,7 +206,7 @@ class Host(Hardware):
             self.integrity.node_ended()
             self.drive.process_ended()
         if error is not None:
-            self._handle_errors(process, list(_single_errors(error)))
+            self._handle_errors(process, leaf_errors(error))
         elif not process.dead:
             self.context.trace.note(self.name, "crash", "has ended in good order")
 
@@ -305,11 +306,3 @@ def _describe(host: Host, group: GroupId) -> str:
         f"{host.name} {status.role} term {status.term} leader {status.leader} committed {status.committed}"
         f" applied {status.applied} last {status.last}"
     )
-
-
-def _single_errors(error: BaseException) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _single_errors(inner)
-    else:
-        yield error

@@ -21,9 +21,6 @@ from jepsen_like.check.transactions.cycles import Reachability
 from tests.jepsen_like.check.history_notation import done, history
 from tests.jepsen_like.check.random_histories import SearchedQueue
 
-_BOTH = "0 write 1; 1 write 2; 0 -> 1; 1 -> 2"
-_TWINS = "0 write 1; 1 write 1; 2 read -> 1; 2 write 2 -> ok"
-
 
 @pytest.mark.parametrize(
     "name, model, lines, bad",

@@ -24,7 +24,6 @@ def _summary(found: Finding) -> tuple[str, tuple[str, ...], int | None]:
 
 
 # ------------------------------------------------------------------------------------------------- set-full
-ADDED = "0 add 1 -> 1"
 
 
 @pytest.mark.parametrize(
@@ -202,7 +201,6 @@ def test_unique_ids_finds_duplicates() -> None:
 
 
 # ----------------------------------------------------------------------------------------------- total queue
-PUT = "0 enqueue 1 -> 1"
 
 
 @pytest.mark.parametrize(
@@ -238,12 +236,6 @@ def test_duplicates_are_allowed_by_an_at_least_once_queue() -> None:
 
 
 # ----------------------------------------------------------------------------------------------- fenced lock
-def _grant(process: int, token: int | None, key: Any = None) -> list[tuple[Any, ...]]:
-    return done(process, "acquire", None, token, key)
-
-
-def _release(process: int) -> list[tuple[Any, ...]]:
-    return done(process, "release", None, None)
 
 
 @pytest.mark.parametrize(

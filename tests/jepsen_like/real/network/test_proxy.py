@@ -15,8 +15,6 @@ from tests.support.polling import until
 
 pytestmark = pytest.mark.real
 
-HERE = ("a", "b")
-
 
 @asynccontextmanager
 async def echo_server() -> AsyncIterator[str]:

@@ -16,7 +16,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.storage.snapshots import PART_SIZE
 from raftlog.transport.peer.bulk import PieceWanted
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, backup_test, names_in
-from tests.support.cluster import Host, SimulatedCluster, add, leader_of, wait_for_equal_states
+from tests.support.cluster import Host, SimulatedCluster, add, followers_of, leader_of, wait_for_equal_states
 from tests.support.tally import Tally
 
 LEADER = BackupOptions(from_leader=True)
@@ -34,10 +34,6 @@ def state_in(file: Path) -> Applier:
 
 def size_of(file: Path) -> int:
     return file.stat().st_size
-
-
-def followers_of(world: SimulatedCluster) -> list[Host]:
-    return [host for host in world.hosts if host is not leader_of(world)]
 
 
 @backup_test(31)

@@ -8,10 +8,10 @@ from jepsen_like.real.raft_cluster import raft_cluster
 from raftlog.archive.files.store import open_store
 from raftlog.cli.exit_codes import Exit
 from statemachines.kv import KeyValue
-from tests.raftlog.archive.archiver_process import archiver, succeed
+from tests.raftlog.archive.archiver_process import archiver
 from tests.raftlog.archive.s3_server import WEED, s3_server
 from tests.support.polling import wait_until
-from tests.support.processes import raftlog
+from tests.support.processes import raftlog, succeed
 
 pytestmark = [
     pytest.mark.real,

@@ -18,10 +18,10 @@ from raftlog.machine.shard_key import shard_of_key
 from raftlog.machine.state_machine import MACHINE
 from statemachines.kv import KeyValue
 from tests.integration.groups.machines import remove_machine
-from tests.raftlog.archive.sim_archivers import Archiver, damage_in, now
+from tests.raftlog.archive.sim_archivers import Archiver, damage_in, now, run_once
 from tests.support.cluster import cluster_test, submit
 from tests.support.placement import add_placed, group_leader
-from tests.support.processes import raftlog
+from tests.support.processes import raftlog, succeed
 from tests.support.tally import Tally
 
 pytestmark = pytest.mark.medium
@@ -52,10 +52,6 @@ async def put_all(world, groups, value):
     return moment
 
 
-async def run_once(world, place, **options):
-    return await Archiver(world, place, once=True, **options).start().task
-
-
 @pytest.fixture(scope="module")
 def sample(tmp_path_factory):
     sample = SimpleNamespace(place=tmp_path_factory.mktemp("archive"))
@@ -71,12 +67,6 @@ def sample(tmp_path_factory):
 
     write()
     return sample
-
-
-def succeed(*words):
-    done = raftlog(*words)
-    assert done.code == 0, done
-    return done.out
 
 
 def test_a_query_rebuilds_only_its_shard_or_merges_all_shards(sample):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import ROOT
-from tests.support.processes import raftlog
+from tests.support.processes import raftlog, succeed
 
 DAY = "2023-11-14"
 """The sample archive has three commands of that day, from 22:13:21 to 22:13:32 UTC."""
@@ -25,12 +25,6 @@ def place(tmp_path, monkeypatch, archived_tally):
 
 def sizes(folder: Path) -> dict[Path, int]:
     return {each: each.stat().st_size if each.is_file() else 0 for each in folder.rglob("*")}
-
-
-def succeed(*words: str | Path) -> str:
-    done = raftlog(*words)
-    assert done.code == 0, done
-    return done.out
 
 
 def test_forget_reports_what_it_removes_and_a_dry_run_predicts_that(place) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.raftlog.admin.backup.samples import write
-from tests.support.processes import raftlog
+from tests.support.processes import raftlog, succeed
 
 DAMAGED, FAILED, USAGE = 5, 1, 2
 
@@ -18,11 +18,10 @@ def backup(tmp_path: Path) -> Path:
 
 
 def test_a_sound_backup_is_described(backup: Path) -> None:
-    done = raftlog("backup", "verify", backup)
-    assert done.code == 0
-    assert "cluster 0000000000c0ffee, 2023-11-14T22:13:20Z" in done.out
-    assert "group 7: Counter at 2@1" in done.out
-    assert done.out.splitlines()[-1] == "sound"
+    output = succeed("backup", "verify", backup)
+    assert "cluster 0000000000c0ffee, 2023-11-14T22:13:20Z" in output
+    assert "group 7: Counter at 2@1" in output
+    assert output.splitlines()[-1] == "sound"
     found = json.loads(raftlog("backup", "verify", backup, "--json").out)
     assert (found["sound"], found["cluster"]) == (True, "0000000000c0ffee")
     assert [(each["group"], each["index"], each["term"]) for each in found["groups"]] == [

@@ -24,7 +24,15 @@ from raftlog.testing.server import SimPorts
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
 from statemachines.sql.transaction_steps import Step, Transaction
-from tests.support.cluster import client_of, cluster_test, leader_of, node_of, run_cluster, wait_for_leader
+from tests.support.cluster import (
+    client_of,
+    cluster_test,
+    followers_of,
+    leader_of,
+    node_of,
+    run_cluster,
+    wait_for_leader,
+)
 
 TRIP = 0.02
 OPTIONS = {"machine": KeyValue, "weather": NetworkConditions(delay=(10_000, 10_000))}
@@ -53,13 +61,9 @@ def probed_hosts(world, client):
     return [host for host in world.hosts if (each := streams.get(f"{host.name}:2")) and not each.has_ended]
 
 
-def followers(world):
-    return [host for host in world.hosts if host is not leader_of(world)]
-
-
 async def depose_unnoticed(world, loyal=()):
     """Let the other nodes elect a leader, while the old leader and its `loyal` followers notice nothing."""
-    old, others = leader_of(world), [host for host in followers(world) if host not in loyal]
+    old, others = leader_of(world), [host for host in followers_of(world) if host not in loyal]
     node_of(old).replica(0).raft.role._in_contact = lambda node: True
     for each in (old, *loyal):
         world.network.isolate(each.name, [host.name for host in others])
@@ -111,7 +115,7 @@ async def test_a_silent_witness_delays_one_read(world):
 @cluster_test(**OPTIONS)
 async def test_witnesses_that_become_slower_than_the_leader_are_dropped(world):
     async with reader_of(world) as client:
-        for host in followers(world):
+        for host in followers_of(world):
             world.network.slow("reader", host.name, 40_000)
         assert (await many_trips(world, client, 32))[0] == 3
         assert set(await many_trips(world, client, 300)) == {2}
@@ -120,7 +124,7 @@ async def test_witnesses_that_become_slower_than_the_leader_are_dropped(world):
 @cluster_test(**OPTIONS)
 async def test_crowded_followers_decline(world):
     async with reader_of(world) as client:
-        for host in followers(world):
+        for host in followers_of(world):
             host.server.context.connections.add_port(lambda: 2048)
         assert set((await many_trips(world, client))[1:]) == {2}
 
@@ -245,7 +249,7 @@ async def test_a_withheld_result_keeps_its_position_and_its_deadline(world):
         assert not reading.done()
         found, read_at = await reading
         assert (found.value, read_at) == (b"old", position)
-        world.network.isolate("reader", [host.name for host in followers(world)])
+        world.network.isolate("reader", [host.name for host in followers_of(world)])
         with pytest.raises(CallFailed):
             await client.options(deadline=0.03).call(KeyValue.get, "key")
         assert (await client.call(KeyValue.get, "key")).value == b"new"
@@ -256,7 +260,7 @@ def test_a_writer_leaves_a_silent_leader_once_another_is_elected(seed):
     async def scenario(world):
         async with client_of(world, "writer", [leader_of(world)]) as client:
             await client.call(KeyValue.increment, "n")
-            others = followers(world)
+            others = followers_of(world)
             world.network.isolate(leader_of(world).name, ["writer", *(host.name for host in others)])
             writing = asyncio.create_task(client.call(KeyValue.increment, "n"))
             await wait_for_leader(world, among=others)
@@ -284,7 +288,7 @@ async def test_a_client_stays_with_a_slow_leader_that_still_leads(world):
 @pytest.mark.parametrize("reached,expected", [((0,), 2), ((0, 0, 1, 1), 2), ((0, 1, 2), 1)])
 def test_behind_a_proxy_only_distinct_followers_are_witnesses(reached, expected):
     async def scenario(world):
-        hosts = [leader_of(world), *followers(world)]
+        hosts = [leader_of(world), *followers_of(world)]
         routes = {f"proxy:{port}": f"{hosts[number].name}:2" for port, number in enumerate(reached, 1)}
         dialer, starts_at_leader = SimDialer(world.network, "reader"), Random(0)
         starts_at_leader.randrange = lambda _: 0
@@ -298,7 +302,7 @@ def test_behind_a_proxy_only_distinct_followers_are_witnesses(reached, expected)
 
 @cluster_test(**OPTIONS)
 async def test_a_node_rejects_witnesses_that_prove_nothing(world):
-    leader, follower, done = node_of(leader_of(world)), node_of(followers(world)[0]), Mock()
+    leader, follower, done = node_of(leader_of(world)), node_of(followers_of(world)[0]), Mock()
     await asyncio.sleep(1)
     offer = leader.offer_witnesses(0)
     for node, group, named in (

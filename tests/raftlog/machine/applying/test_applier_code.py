@@ -11,7 +11,7 @@ from raftlog.machine.dividing.children import Division
 from raftlog.machine.seal import SealAction, SealChange
 from tests.raftlog.node.deploying.support import ENVIRONMENT, Dearer, Till
 from tests.support.codes import code_named
-from tests.support.logs import Log, feed, sessionless
+from tests.support.logs import Log, feed, sessionless, snapshot
 
 OLD, NEW = code_named("Till"), code_named("Dearer")
 PAY = sessionless(encode_call(Till.pay))
@@ -19,10 +19,6 @@ PAY = sessionless(encode_call(Till.pay))
 
 def switch(log: Log, code, marked=None):
     return log.no_op(encode_record(Switch(marked, (), code)))
-
-
-def snapshot(applier: Applier) -> list[bytes]:
-    return list(applier.write(applier.capture()))
 
 
 def test_the_state_reaches_other_code_only_as_a_snapshot_right_before_a_switch():

@@ -22,9 +22,9 @@ from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.taking_over import table_takeover
 from raftlog.machine.taking_over.takeover import StateLost, Takeover
-from tests.raftlog.machine.taking_over.support import CappedRow, NarrowerRow, Row, WiderRow, snapshot
+from tests.raftlog.machine.taking_over.support import CappedRow, NarrowerRow, Row, WiderRow
 from tests.support.codes import code_named
-from tests.support.logs import Log
+from tests.support.logs import Log, snapshot
 
 ROWS = {f"k{n}": Row("tea", n) for n in range(100)}
 Kind, MovedKind = Enum("Kind", "A B"), Enum("Kind", "B A")

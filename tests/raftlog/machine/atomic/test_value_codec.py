@@ -15,7 +15,8 @@ import pytest
 
 from raftlog import Context, Kind, Machine, Table, command, encode_call
 from raftlog.machine.atomic.value_codec import ValueCodec
-from tests.raftlog.machine.values.support import JSON, LEAVES, MOMENT, Types, exact, snapshot
+from tests.raftlog.machine.values.support import JSON, LEAVES, MOMENT, Types, exact
+from tests.support.logs import snapshot
 
 T = TypeVar("T")
 PARIS = ZoneInfo("Europe/Paris")

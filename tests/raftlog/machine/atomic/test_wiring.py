@@ -27,6 +27,7 @@ from raftlog.machine.division import attributes_marked
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.result import Kind
 from statemachines.kv import KeyValue
+from tests.support.logs import snapshot
 
 
 class Added(Event):
@@ -86,20 +87,16 @@ class WithTable(Plain):
     names: Table[str, int]
 
 
-def saved(machine):
-    return list(machine.write(machine.capture()))
-
-
 @pytest.mark.parametrize("cls", [Atomic, WithTable])
 @pytest.mark.parametrize("failure", ["declared", "undeclared", "result", "value", "attribute"])
 def test_a_command_that_raises_changes_nothing(cls, failure):
     machine, context = cls(), Context()
     assert [machine.add(Context(), name) for name in "abc"] == [2, 4, 6]
-    before = saved(machine)
+    before = snapshot(machine)
     with pytest.raises((Full, KeyError, TypeError)):
         decode_result(cls.add, machine.apply(encode_call(cls.add, failure), context))
     assert machine.peek() == decode_result(cls.peek, machine.query(encode_call(cls.peek))) == 0
-    assert (saved(machine), context.emitted, context.timer_changes) == (before, [], [])
+    assert (snapshot(machine), context.emitted, context.timer_changes) == (before, [], [])
     assert (list(machine.recent), list(machine.tags["all"])) == (["b", "c"], ["a", "b", "c"])
 
 
@@ -107,9 +104,9 @@ def test_the_base_class_keeps_its_partial_changes_and_has_the_same_snapshots():
     plain, atomic = Plain(), Atomic()
     with pytest.raises(KeyError):
         plain.add(Context(), "undeclared")
-    atomic.restore(saved(plain), 1)
+    atomic.restore(snapshot(plain), 1)
     assert plain.count == atomic.count == 1
-    assert saved(atomic) == saved(plain)
+    assert snapshot(atomic) == snapshot(plain)
 
 
 def test_a_failing_hook_keeps_the_effects_of_earlier_hooks_in_its_command():

@@ -9,7 +9,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.taking_over.takeover import Takeover
 from tests.support.codes import code_named
-from tests.support.logs import Log
+from tests.support.logs import Log, snapshot
 
 
 @dataclass
@@ -43,10 +43,6 @@ def shop(**attributes: tuple[object, type]) -> type[Machine]:
 
     annotations = {name: annotation for name, (annotation, _) in attributes.items()}
     return type("Shop", (Machine,), {"__annotations__": annotations, "__init__": initialise})
-
-
-def snapshot(applier: Applier) -> list[bytes]:
-    return list(applier.write(applier.capture()))
 
 
 def take_over(old: Applier, machine: type[Machine], *, accepts_loss: bool = False):

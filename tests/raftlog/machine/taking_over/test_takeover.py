@@ -33,11 +33,10 @@ from tests.raftlog.machine.taking_over.support import (
     WiderRow,
     deployed,
     shop,
-    snapshot,
     take_over,
 )
 from tests.support.codes import code_named
-from tests.support.logs import Log, sessionless
+from tests.support.logs import Log, sessionless, snapshot
 
 
 def rows_of(row: type) -> type[Machine]:

@@ -18,7 +18,8 @@ from pydantic import (
 
 from raftlog import Context, decode_result, encode_call
 from raftlog.machine.json_calls import read_arguments
-from tests.raftlog.machine.values.support import Types, machine_for, snapshot
+from tests.raftlog.machine.values.support import Types, machine_for
+from tests.support.logs import snapshot
 
 
 def to_cents(euros):

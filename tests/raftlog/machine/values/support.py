@@ -162,7 +162,3 @@ def exact(value):
     else:
         parts = value
     return PLAIN.get(type(value), type(value)).__name__, parts
-
-
-def snapshot(machine):
-    return list(machine.write(machine.capture()))

@@ -28,13 +28,9 @@ from raftlog.machine.json_calls import arguments_form, read_arguments
 from raftlog.machine.json_form import Components, form_of
 from raftlog.machine.older_json import decode_arguments
 from raftlog.server.console.machine_page import forms_of
-from tests.raftlog.machine.values.support import (
-    Types,
-    exact,
-    machine_for,
-    snapshot,
-)
+from tests.raftlog.machine.values.support import Types, exact, machine_for
 from tests.support import ROOT
+from tests.support.logs import snapshot
 
 
 def check_seed(seed):

@@ -35,7 +35,8 @@ from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson, form_of
 from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.serialization import approximate_size
-from tests.raftlog.machine.values.support import machine_for, snapshot
+from tests.raftlog.machine.values.support import machine_for
+from tests.support.logs import snapshot
 
 T = TypeVar("T")
 Role = enum.Enum("Role", {"USER": "user", "ADMIN": "admin"})

@@ -8,7 +8,6 @@ import pytest
 
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.result import Result
-from raftlog.testing.loop import SimLoop
 from raftlog.transport.client.consistency import Level
 from tests.support.cluster import (
     SimulatedCluster,
@@ -16,6 +15,7 @@ from tests.support.cluster import (
     additions,
     cluster_test,
     node_of,
+    sim_loop,
     submit,
     wait_for_leader,
 )
@@ -26,7 +26,7 @@ from tests.support.polling import until
 async def test_lease_is_checked_after_the_read_arrives(world: SimulatedCluster) -> None:
     """It comes in the middle of a turn, in which the process stood still: by now others may have elected a leader."""
 
-    node, loop = node_of(await wait_for_leader(world)), _loop()
+    node, loop = node_of(await wait_for_leader(world)), sim_loop()
     replica = node._replicas[META_GROUP]
     propose, ask = replica.proposals.propose, replica.raft.read_index
     came: list[Micros] = []
@@ -52,7 +52,7 @@ async def test_lease_is_checked_after_the_read_arrives(world: SimulatedCluster) 
 
 
 @pytest.mark.medium
-@cluster_test(machine=lambda: SteppedTally(lambda: _loop().spend(3_000)))
+@cluster_test(machine=lambda: SteppedTally(lambda: sim_loop().spend(3_000)))
 async def test_reflected_index_covers_a_half_applied_entry(world: SimulatedCluster) -> None:
     """Entries are applied in slices: a query may see the first commands of one, and is to see them again elsewhere."""
 
@@ -61,9 +61,3 @@ async def test_reflected_index_covers_a_half_applied_entry(world: SimulatedClust
     await until(lambda: node.status_frame(META_GROUP).begun, timeout=None, interval=0.001)
     assert node.status_frame(META_GROUP).reflected == node.applied(META_GROUP) + 1
     await answers.wait()
-
-
-def _loop() -> SimLoop:
-    loop = asyncio.get_running_loop()
-    assert isinstance(loop, SimLoop), "a simulation"
-    return loop

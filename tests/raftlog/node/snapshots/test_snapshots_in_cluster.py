@@ -40,10 +40,8 @@ async def test_log_is_compacted_after_snapshots(world: SimulatedCluster) -> None
 async def test_restart_continues_from_the_snapshot(world: SimulatedCluster) -> None:
     await add(world, 230)
     await wait_for_equal_states(world)
-    for host in world.hosts:
-        await host.crash()
-    for host in world.hosts:
-        await host.start()
+    await world.crash()
+    await world.start_again()
     await wait_for_equal_states(world)
     await add(world, 5)
     await wait_for_equal_states(world)

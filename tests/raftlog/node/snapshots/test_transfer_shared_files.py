@@ -61,10 +61,8 @@ async def test_node_fetches_only_missing_shared_files(world: SimulatedCluster, m
     assert fetched.isdisjoint(had)
     assert len(sent) == len(set(sent)) == len(fetched) + 1
     assert {notes(host) for host in world.hosts} == {notes(away)}
-    for host in world.hosts:
-        await host.crash()
-    for host in world.hosts:
-        await host.start()
+    await world.crash()
+    await world.start_again()
     await wait_for_equal_states(world)
     assert len(notes(away)) == 600 * 8
 

@@ -90,8 +90,7 @@ async def restart(world, how="term", **outside):
     await asyncio.gather(*(stop(host, how) for host in world.hosts))
     OUTSIDE.clear()
     OUTSIDE.update(outside)
-    for host in world.hosts:
-        await host.start()
+    await world.start_again()
 
 
 async def totals_served(world, seconds=8.0):
@@ -114,3 +113,13 @@ def warnings_of(host):
 
 def all_serve(world):
     return all(node_of(host).serving and not node_of(host).impairments for host in world.hosts)
+
+
+class FailingOnce(dict[str, int]):
+    """Counters of a node whose file system fails at one name, once."""
+
+    def __setitem__(self, name: str, count: int) -> None:
+        if name == "unlucky" and name not in self:
+            super().__setitem__(name, 0)
+            raise OSError(5, "it may be this node alone")
+        super().__setitem__(name, count)

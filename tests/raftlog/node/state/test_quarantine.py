@@ -20,6 +20,7 @@ from raftlog.node import Node
 from raftlog.node.state.quarantine import Quarantine
 from raftlog.storage.events import EventPortion
 from raftlog.transport.client.consistency import Level
+from tests.raftlog.node.state.support import FailingOnce
 from tests.support.cluster import (
     Host,
     SimulatedCluster,
@@ -58,16 +59,6 @@ class Counters(Machine, emits=[Counted]):
     @query
     def read(self, name: str) -> int:
         return self.counts[name]
-
-
-class FailingOnce(dict[str, int]):
-    """Counters of a node whose file system fails at one name, once."""
-
-    def __setitem__(self, name: str, count: int) -> None:
-        if name == "unlucky" and name not in self:
-            super().__setitem__(name, 0)
-            raise OSError(5, "it may be this node alone")
-        super().__setitem__(name, count)
 
 
 def make_counters_fail(host: Host) -> None:

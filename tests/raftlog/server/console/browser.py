@@ -1,7 +1,6 @@
 """A headless Chromium for tests, driven over its debugging protocol."""
 
 import asyncio
-import base64
 import contextlib
 import itertools
 import json
@@ -115,11 +114,6 @@ class Page:
         """Wait for a text; cells are separated by a space."""
         shown = f"document.querySelector({json.dumps(within)}).innerText.replace(/\\s+/g, ' ')"
         await self.until(f"{shown}.includes({json.dumps(text)})")
-
-    async def picture(self) -> bytes:
-        """The whole page as PNG."""
-        answer = await self.send("Page.captureScreenshot", captureBeyondViewport=True)
-        return base64.b64decode(answer["data"])
 
 
 @contextlib.asynccontextmanager

@@ -94,8 +94,7 @@ async def warnings(world):
 async def restart_with(world, machine):
     await world.stop()
     world.machine = machine
-    for host in world.hosts:
-        await host.start()
+    await world.start_again()
     await wait_for_leader(world)
 
 

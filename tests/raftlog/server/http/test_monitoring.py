@@ -3,7 +3,6 @@
 import json
 import re
 import shutil
-import subprocess
 from collections import defaultdict
 from pathlib import Path
 
@@ -14,6 +13,7 @@ import raftlog
 from raftlog.server.http.metrics import ServerMetrics, families
 from tests.support import ROOT
 from tests.support.cluster import additions, node_of, run_cluster, submit, wait_for_leader
+from tests.support.processes import program_output
 
 MONITORING = Path(raftlog.__file__).parent / "server" / "http" / "monitoring"
 MANUAL = ROOT / "docs/metrics.md"
@@ -80,5 +80,4 @@ def test_each_fault_fires_its_own_alert():
     if promtool is None:
         pytest.skip("promtool is missing: it comes with Prometheus")
     rules = ROOT / "tests/raftlog/server/http/alerts_test.yml"
-    tested = subprocess.run([promtool, "test", "rules", rules], capture_output=True, text=True, check=False)
-    assert tested.returncode == 0, tested.stdout + tested.stderr
+    program_output([promtool, "test", "rules", rules])

@@ -2,14 +2,13 @@
 
 import json
 
-from tests.support.processes import TIMEOUT, raftlog
+from tests.support.processes import TIMEOUT, succeed
 
 
 def run(cluster, *words):
     """The JSON that a command prints."""
-    done = raftlog(*words, "--node", cluster.addresses[0], "--timeout", TIMEOUT, "--json")
-    assert done.code == 0, done
-    return json.loads(done.out)
+    output = succeed(*words, "--node", cluster.addresses[0], "--timeout", TIMEOUT, "--json")
+    return json.loads(output)
 
 
 def listed(cluster, name):

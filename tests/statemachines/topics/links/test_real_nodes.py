@@ -23,7 +23,7 @@ from statemachines.topics.messages import Part
 from tests.statemachines.topics.links.in_process_cluster import replayed
 from tests.statemachines.topics.links.real_nodes import listed, run
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT, raftlog
+from tests.support.processes import TIMEOUT, raftlog, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -176,8 +176,7 @@ def test_a_backup_under_load_loses_and_repeats_nothing(machines, tmp_path):
         wait_until(lambda: 'raftlog_link_lag{link="sql.t"} 0.0' in read_text(metrics))
 
     asyncio.run(on_cluster(tmp_path / "old", back_up, machine=machines))
-    restored = raftlog("restore", backup, "--dir", tmp_path / "new", "--nodes", "1", "--machine", machines[0])
-    assert restored.code == 0, restored
+    succeed("restore", backup, "--dir", tmp_path / "new", "--nodes", "1", "--machine", machines[0])
     asyncio.run(on_cluster(tmp_path / "new", check))
 
 
