@@ -288,14 +288,17 @@ class ReplicaState:
         """Record what a time slice has produced. This comes before any result is sent, also after a quarantine."""
         self.marks.note_commands(entries, now)
         last = entries[-1]
+        # Nobody sees the results of an unverified follower, and a restart must not take them for acknowledged.
+        is_seen = self.marks.is_verified or entries[0].entry.term <= self.apply_queue.led_term
+        record = self.replay.record if is_seen else lambda entries: None
         if last.may_have_diverged:  # such an entry ends its slice
             if not self._quarantine and len(entries) > 1:
-                self.replay.record(entries[:-1])
+                record(entries[:-1])
             self._quarantine.add_unconfirmed(last.entry.index, now)
         if self._quarantine:
-            self._quarantine.hold(partial(self.replay.record, entries), lambda: None)
+            self._quarantine.hold(partial(record, entries), lambda: None)
         else:
-            self.replay.record(entries)
+            record(entries)
         if self._recorder.is_enabled:
             self._recorder.on_applied(entries, now)
 

@@ -50,6 +50,10 @@ async def test_nothing_leaves_a_replica_whose_replay_is_unverified(world):
         await asyncio.sleep(2)
         assert not saved.called
         assert node_of(new).newest_snapshot(0) is None
+        await new.stop()
+    await new.start()  # with the right fee
+    await until(lambda: node_of(new).serving)
+    assert own_fees(new) == [1, 1]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
