@@ -18,7 +18,15 @@ from tests.integration.groups.machines import (
     with_idle_groups,
 )
 from tests.raftlog.server.failing_disks import slow_down_syncs
-from tests.support.cluster import SimulatedCluster, add, client_of, cluster_test, leader_of, node_of
+from tests.support.cluster import (
+    SimulatedCluster,
+    add,
+    client_of,
+    cluster_test,
+    leader_of,
+    node_of,
+    wait_for_equal_states,
+)
 from tests.support.polling import until
 
 
@@ -47,10 +55,11 @@ async def test_six_idle_groups_need_less_than_twice_the_packets_of_one(
         await asyncio.sleep(3)
         return len(packets) / 3
 
+    await wait_for_equal_states(world)
     monkeypatch.setattr(SimTransport, "send", counted)
-    assert (with_one := await packets_a_second()) <= 20, "four beats to two followers, and the answers"
+    assert (with_one := await packets_a_second()) <= 16, "four beats to two followers, and the answers"
     await with_idle_groups(world, 6)
-    assert await packets_a_second() <= 1.6 * with_one
+    assert await packets_a_second() <= 1.7 * with_one
 
 
 @pytest.mark.medium

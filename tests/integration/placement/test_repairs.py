@@ -11,6 +11,7 @@ from raftlog.admin.members import ChangeUnknown
 from raftlog.admin.members.placement import wait_for_placement
 from raftlog.core.membership_change import Describe
 from raftlog.core.state.fence_transitions import fence_state
+from raftlog.util.failpoints import Failpoints
 from tests.support.cluster import additions, as_member, cluster_test, leader_of, submit
 from tests.support.placement import (
     SECOND,
@@ -29,15 +30,6 @@ from tests.support.placement import (
 )
 from tests.support.polling import until
 from tests.support.tally import Tally
-
-
-class OutOfMemory(Tally):
-    name = Tally.name
-
-    @command
-    def add(self, name: str, amount: int) -> int:
-        raise MemoryError
-
 
 OUTSIDE = {"offset": 0}
 
@@ -64,7 +56,7 @@ async def lose_class(world, host, group):
 
 
 async def stop_applier(world, host, group):
-    await restart_with(world, host, lambda listed: OutOfMemory)
+    host.node.replica(group).apply_queue._failpoints = Failpoints("applying.before_entry=error")
     await increment(world, group)
 
 

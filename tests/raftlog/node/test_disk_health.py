@@ -296,6 +296,7 @@ async def test_leader_with_a_slow_disk_steps_down_once(world: SimulatedCluster) 
 @pytest.mark.slow
 @cluster_test(seed=8)
 async def test_slow_disks_everywhere_keep_the_leader(world: SimulatedCluster) -> None:
+    await wait_for_equal_states(world)
     leader = leader_of(world)
     term = node_of(leader).status().term
     for host in world.hosts:

@@ -20,7 +20,16 @@ from raftlog.node import Node
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.transport import SimTransport
 from tests.raftlog.server.failing_disks import slow_down_syncs
-from tests.support.cluster import SimulatedCluster, add, cluster_test, leader_of, node_of, read, run_cluster
+from tests.support.cluster import (
+    SimulatedCluster,
+    add,
+    cluster_test,
+    leader_of,
+    node_of,
+    read,
+    run_cluster,
+    wait_for_equal_states,
+)
 from tests.support.tally import Tally
 
 COUNTED = {
@@ -105,6 +114,7 @@ def test_work_of_a_thousand_writes(
     async def scenario(world: SimulatedCluster) -> None:
         for host in world.hosts:
             slow_down_syncs(host, 0.0003)
+        await wait_for_equal_states(world)
         write = writer(world)
         await write(1)
         work.clear()
