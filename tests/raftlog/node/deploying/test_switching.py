@@ -82,13 +82,25 @@ def random_report(random, at, has_state):
     code = random.choice([NEW] * 10 + [OTHER, IN_FORCE])
     stage = random.choice([Stage.READY] * 4 + [Stage.OUTDATED] * 2 + [Stage.PREPARING, Stage.FAILED])
     outcome = {random.choice(("crossed", "crossed", "cannot_cross")): random.choice((at, at, earlier))}
-    return CodeReport(0, 2, code, stage, has_state, marked=marked, **outcome)
+    lacks_code = not has_state and random.random() < 0.7
+    return CodeReport(0, 2, code, stage, has_state, marked=marked, lacks_code=lacks_code, **outcome)
+
+
+def counted(reports, nodes):
+    """Return the reports of `nodes`. Where only helpers have the state, a node without the old code is outdated."""
+    only_helpers = reports[1].has_state and not having(reports, stage=Stage.RUNS)
+    late = having(reports, lacks_code=True) - having(reports, stage=Stage.FAILED) if only_helpers else ()
+    return {
+        n: replace(reports[n], stage=Stage.OUTDATED) if n in late else reports[n] for n in nodes & {*reports}
+    }
 
 
 def due_crossing(leader, reports):
     """Return the crossing that must begin, if any, and the voters that take part."""
     own, votes = reports[1], {node: each for node, each in reports.items() if node in leader.voters}
-    is_orphaned = not having(votes, has_state=True) and leader.voters <= {*votes, *leader.silent}
+    if has_heard_all := leader.voters <= {*votes, *leader.silent}:
+        votes = counted(reports, leader.voters)
+    is_orphaned = has_heard_all and not having(votes, has_state=True)
     ready = (
         votes.keys() - having(votes, stage=Stage.FAILED) if is_orphaned else having(votes, stage=Stage.READY)
     )
@@ -102,7 +114,7 @@ def due_crossing(leader, reports):
 
 def due_step(leader, crossing, voters, reports, now):
     """Return the next step of a crossing that began at time 0."""
-    votes = {node: each for node, each in reports.items() if node in voters}
+    votes = counted(reports, voters)
     crossed, outdated = having(votes, crossed=crossing.at), having(votes, stage=Stage.OUTDATED)
     able = (
         having(votes, code=crossing.code)
