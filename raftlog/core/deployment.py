@@ -83,7 +83,11 @@ class Marked(msgspec.Struct, frozen=True, array_like=True):
             return ""
         if _differ(self.results, other.results):
             return "results"
-        return "state" if self.serializer == other.serializer and _differ(self.state, other.state) else ""
+        return "state" if self.can_compare_state(other) and self.state != other.state else ""
+
+    def can_compare_state(self, other: "Marked") -> bool:
+        """Return whether both have a digest of the state from the same serializer."""
+        return self.serializer == other.serializer and None not in (self.state, other.state)
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, tag=0):

@@ -335,7 +335,7 @@ class Standby:
             if not replay.has_commands:
                 replay.results_unverified &= logged.results is None
                 own = progress.marked
-                is_compared = own is not None and None not in (own.state, logged.state)
+                is_compared = own is not None and own.can_compare_state(logged)
                 replay.state_unverified &= not is_compared
         if entry.kind is EntryKind.NO_OP and entry.payload == MARK:
             replay.has_commands = False
@@ -523,6 +523,8 @@ class Standby:
     async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
         """Get the state at the mark into a snapshot and into the own class. Without `replay`, it is the base."""
         self.cannot_cross, taken = None, None
+        # Without the old code, only the earlier base has what the new code drops.
+        written_by_old_code = self._base if self.why_no_state else None
         unused, self._crossed_state = self._crossed_state, None
         self._discard(unused)
 
@@ -538,7 +540,7 @@ class Standby:
             else:
                 has_crossed = await self._store(replay, restore)
             if has_crossed and taken is not None:
-                await self._report_dropped(taken, crossing)
+                await self._report_dropped(taken, written_by_old_code or self._base)
                 self.crossed, self._crossed_state = crossing.at, taken.state
         except _Differs:
             raise  # a snapshot of the leader's may yet come in time
@@ -569,12 +571,12 @@ class Standby:
             await self._wait()
         return False
 
-    async def _report_dropped(self, taken: TakenOver, crossing: Crossing) -> None:
+    async def _report_dropped(self, taken: TakenOver, old: Manifest | None) -> None:
         if taken.dropped:
-            assert self._base is not None, "the state at the mark is the base now"
-            keep = partial(self._codes.keep_dropped, self._applier.group, crossing.at.index)
+            assert old is not None, "a crossing leaves a base"
+            keep = partial(self._codes.keep_dropped, self._applier.group, old.meta.last.index)
             place = await self._context.offload.feed(
-                self._context.wal.snapshots.stream(self._base),
+                self._context.wal.snapshots.stream(old),
                 lambda pieces: keep(taken.old_attributes(pieces)),
             )
             self._dropped = (

@@ -4,6 +4,7 @@ import asyncio
 from unittest.mock import patch
 
 import pytest
+from msgspec.msgpack import decode
 from msgspec.structs import replace
 
 from raftlog import Context, Machine, command
@@ -97,6 +98,7 @@ async def test_helpers_that_differ_from_the_leader_do_not_outvote_it(world, monk
         ("pay mark record accept", "none", Reworded, True),
         ("pay snapshot", "none", Reworded, True),
         ("pay pay snapshot", "none", Deduplicating, False),
+        ("pay mark record-of-another-release", "results", Taxing, False),
     ],
 )
 @till_test(nodes=1)
@@ -118,6 +120,9 @@ async def test_without_any_old_code_only_a_verified_replay_serves(
                 replica.state.snapshot_schedule.request()
             case ["record", *unknown]:
                 record = Record(replace(replica.state.marks.own, **dict.fromkeys(unknown)), ())
+                replica.raft.propose_no_op(encode_record(record), world.clock.monotonic())
+            case ["record-of-another-release"]:
+                record = Record(replace(replica.state.marks.own, serializer=7), ())
                 replica.raft.propose_no_op(encode_record(record), world.clock.monotonic())
             case _:
                 replica.raft.propose_no_op(MARK if step == "mark" else b"", world.clock.monotonic())
@@ -191,3 +196,19 @@ async def test_a_helper_that_fails_for_a_while_skips_no_entry(world, error):
         await crash_all(world, Dearer)
         await asyncio.sleep(3)
     assert await fees(world) == [1, 1]
+
+
+class Forgetful(Machine, emits=[Paid]):
+    name = "Till"
+    taxes: int = 0
+
+
+@till_test(nodes=1)
+async def test_without_the_old_code_the_dropped_attributes_come_from_its_snapshot(world):
+    await pay(world, 2)
+    node_of(host := world.hosts[0]).replica(0).snapshot_schedule.request()
+    await wait_for_log_line(world, "took a snapshot")
+    kept = []
+    host.codes.keep_dropped = lambda group, index, pieces: kept.append(decode(b"".join(pieces)))
+    await crash_all(world, Forgetful, keeps_sources=False)
+    assert (await until(lambda: kept, 30))[0]["fees"] == [1, 1]
