@@ -291,9 +291,11 @@ class _Replicas:
         self._expire()
         node = self._node
         for group in sorted(groups - self._ends.keys()):
-            serves = not (
-                node.is_fenced_or_gone(group) or node.redirect(group) or node.stands_by(group)
-            ) and node.is_group_serving(group)
+            serves = (
+                node.serves_events(group)
+                and not (node.redirect(group) or node.stands_by(group))
+                and node.is_group_serving(group)
+            )
             events = node.events(group) if serves else None
             self._ends[group] = None if events is None else events.end
         return self._ends

@@ -42,8 +42,9 @@ async def test_sessions_expire_by_one_entry_and_an_idle_cluster_writes_none(worl
     assert {session_table(host).count() for host in world.hosts} == {3}, "ended before its time"
     await asyncio.sleep(2)
     assert {session_table(host).count() for host in world.hosts} == {0}
-    await asyncio.sleep(600)
     assert last_indexes(world) == {end + 1}
+    await asyncio.sleep(600)
+    assert last_indexes(world) == {end + 3}, "one mark and its record follow the last command"
 
 
 @cluster_test()

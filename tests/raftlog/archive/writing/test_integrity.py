@@ -15,6 +15,7 @@ from raftlog.archive.files.verifier import Verifier
 from raftlog.archive.moments import Moment
 from raftlog.archive.writing import integrity
 from raftlog.archive.writing.retention import KeepRule
+from raftlog.core.versions import LEVEL
 from raftlog.testing.memory_store import MemoryStore
 from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, count, counted, damage_in
 from tests.support.cluster import SimulatedCluster, add, cluster_test
@@ -224,7 +225,7 @@ async def test_a_copy_without_marks_is_not_sound(world: SimulatedCluster, tmp_pa
 
 
 @pytest.mark.medium
-@cluster_test()
+@cluster_test(first_level=LEVEL)
 async def test_the_first_state_is_as_old_as_the_first_entry(world: SimulatedCluster, tmp_path) -> None:
     archiver = Archiver(world, tmp_path, once=True, snapshot_every=60 * SECOND)
     for pause, snapshots in ((0, 1), (1, 1), (60, 2)):

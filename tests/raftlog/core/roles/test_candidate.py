@@ -180,22 +180,17 @@ def _new_core(members: Membership) -> Raft:
     )
 
 
-@pytest.mark.parametrize(
-    "role, failed_terms, is_standby",
-    [("follower", 1, False), ("pre-candidate", 2, False), ("pre-candidate", 1, True)],
-)
-def test_degraded_node_stops_deferring_after_failed_terms(
-    role: str, failed_terms: int, is_standby: bool
-) -> None:
+@pytest.mark.parametrize("case, failed_terms", [("follower", 1), ("pre-candidate", 2), ("standby", 1)])
+def test_degraded_node_stops_deferring_after_failed_terms(case: str, failed_terms: int) -> None:
     """The healthy nodes have had their chance, and the degraded node may be the only node that can win."""
     raft = _new_core(membership(["voters=n1..n3"]))
     raft.set_slot(1, 0)
     raft.state_restoring(True, 0)
-    raft.constrain(campaigns_undeferred=is_standby)
+    raft.constrain(campaigns_undeferred=case == "standby")
     raft.step(
         VoteRequest(group=GroupId(1), sender=NodeId(2), to=NodeId(1), term=failed_terms, last=EntryId(0, 0)),
         0,
     )
     raft.storage_done(raft.ready().hard_state, None, 0)
     raft.tick(raft.deadline, 0)
-    assert raft.status().role == role
+    assert raft.status().role == ("follower" if case == "follower" else "pre-candidate")

@@ -70,8 +70,8 @@ class EmittingNode:
     def stands_by(self, group: GroupId) -> bool:
         return False
 
-    def is_fenced_or_gone(self, group: GroupId) -> bool:
-        return self.doubts
+    def serves_events(self, group: GroupId) -> bool:
+        return not self.doubts
 
     def is_group_serving(self, group: GroupId) -> bool:
         return self.follows
