@@ -19,13 +19,7 @@ from raftlog.core.membership import Membership
 from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow, VoteRequest
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.raft import Raft
-from raftlog.core.ready import (
-    NoStateRight,
-    Ready,
-    RoleChanged,
-    StatesDiffer,
-    TransferEnded,
-)
+from raftlog.core.ready import NoStateRight, Ready, RoleChanged, StatesDiffer, TransferEnded
 from raftlog.core.settings import Settings
 from raftlog.core.status import Status
 from raftlog.machine.builtin.outbox import HandlerStatus

@@ -14,32 +14,18 @@ from typing import TypeVar
 import msgspec
 import xxhash
 
-from raftlog.core.deployment import (
-    MARK,
-    Code,
-    record_in,
-)
+from raftlog.core.deployment import MARK, Code, record_in
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import (
-    BEGINS_HISTORY,
-    LEVEL,
-    Versions,
-)
+from raftlog.core.versions import BEGINS_HISTORY, LEVEL, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.applying.command_checks import CommandChecks
 from raftlog.machine.applying.command_runner import TAKES_EFFECT, CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
-from raftlog.machine.applying.faults import (
-    CallInterrupted,
-    FaultReport,
-    Running,
-    SlowCommand,
-    may_be_local,
-)
+from raftlog.machine.applying.faults import CallInterrupted, FaultReport, Running, SlowCommand, may_be_local
 from raftlog.machine.applying.group_state import (
     RestoredState,
     StateView,
@@ -62,19 +48,10 @@ from raftlog.machine.protocols import CheckpointAt, KeepsFiles
 from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import unsaved_attributes
-from raftlog.machine.saving.stream_format import (
-    FORMAT,
-    MAGIC,
-    SnapshotHead,
-)
+from raftlog.machine.saving.stream_format import FORMAT, MAGIC, SnapshotHead
 from raftlog.machine.seal import Seal
 from raftlog.machine.state_kinds import for_other_threads
-from raftlog.machine.state_machine import (
-    GROUPS,
-    MACHINE,
-    ApplyStopped,
-    StateMachine,
-)
+from raftlog.machine.state_machine import GROUPS, MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.undo import Undo
 from raftlog.machine.values.cache_costs import CacheCosts

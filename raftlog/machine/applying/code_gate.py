@@ -13,9 +13,7 @@ from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.machine.code.sources import code_of, serializer_of
-from raftlog.machine.state_machine import (
-    StateMachine,
-)
+from raftlog.machine.state_machine import StateMachine
 
 
 class CodeGate:

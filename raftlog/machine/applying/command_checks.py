@@ -5,10 +5,7 @@ from collections.abc import Callable, Sequence
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
-from raftlog.core.versions import (
-    FILLS_DEFAULTS,
-    LEVEL,
-)
+from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal

@@ -9,16 +9,10 @@ from raftlog.core.ids import Index
 from raftlog.machine.applying.command_checks import CommandChecks
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, CommandRunner
 from raftlog.machine.applying.default_dicts import remove_added_keys
-from raftlog.machine.applying.faults import (
-    FaultReport,
-    QueryCancelled,
-)
+from raftlog.machine.applying.faults import FaultReport, QueryCancelled
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.state_machine import (
-    AnswerBeside,
-    AnswerLater,
-)
+from raftlog.machine.state_machine import AnswerBeside, AnswerLater
 
 R = TypeVar("R")
 _BAD_COMMAND = Kind.BAD_COMMAND

@@ -6,11 +6,7 @@ from functools import partial
 from typing import Final
 
 from raftlog.core.ids import Micros
-from raftlog.core.ready import (
-    Read,
-    ReadRefused,
-    ReadReleased,
-)
+from raftlog.core.ready import Read, ReadRefused, ReadReleased
 from raftlog.core.witnesses import Witnesses
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Result

@@ -12,11 +12,7 @@ from raftlog.storage import StorageRefused
 from raftlog.storage.directory.restored import Share
 from raftlog.util.failpoints import FailpointCrash
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, restored
-from tests.support.cluster import (
-    as_member,
-    run_cluster,
-    wait_for_leader,
-)
+from tests.support.cluster import as_member, run_cluster, wait_for_leader
 from tests.support.placement import (
     add_placed,
     change_placement,

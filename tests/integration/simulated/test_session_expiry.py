@@ -10,14 +10,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
 from raftlog.node.membership.leadership_transfer import NewLeader
 from tests.integration.simulated.support import TTL, open_session, session_call, session_table
-from tests.support.cluster import (
-    Host,
-    SimulatedCluster,
-    cluster_test,
-    node_of,
-    submit,
-    wait_for_leader,
-)
+from tests.support.cluster import Host, SimulatedCluster, cluster_test, node_of, submit, wait_for_leader
 
 
 def log_time(host: Host) -> Micros:

@@ -13,11 +13,7 @@ from raftlog.archive.resharding import multiply_shards
 from raftlog.machine.naming import spec_of_class
 from raftlog.util.clock import SystemClock
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
-from tests.support.cluster import (
-    cluster_test,
-    leader_of,
-    run_cluster,
-)
+from tests.support.cluster import cluster_test, leader_of, run_cluster
 from tests.support.placement import add_placed, begin_split, group_list, hosts_of, split_machine
 from tests.support.polling import until
 from tests.support.processes import raftlog

@@ -10,12 +10,7 @@ import pytest
 from raftlog import CallFailed
 from raftlog.server.internal_errors import STRICT_VARIABLE
 from tests.raftlog.server.access.support import client_of
-from tests.raftlog.server.entrances import (
-    ALL,
-    WITH_KEYS,
-    Texts,
-    entrances,
-)
+from tests.raftlog.server.entrances import ALL, WITH_KEYS, Texts, entrances
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 

@@ -30,12 +30,7 @@ from tests.raftlog.node.deploying.support import (
     till_test,
     wait_until_in_force,
 )
-from tests.support.cluster import (
-    leader_of,
-    machine_of,
-    node_of,
-    wait_for_log_line,
-)
+from tests.support.cluster import leader_of, machine_of, node_of, wait_for_log_line
 from tests.support.polling import until
 
 

@@ -11,11 +11,7 @@ from raftlog import command
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
 from raftlog.node.snapshots import schedule
 from raftlog.node.snapshots.retention import Retention
-from tests.raftlog.node.snapshots.support import (
-    ControlledBuilder,
-    controlled_builder_test,
-    run_scenario,
-)
+from tests.raftlog.node.snapshots.support import ControlledBuilder, controlled_builder_test, run_scenario
 from tests.support.cluster import SMALL, Host, SimulatedCluster, add, additions, submit
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally

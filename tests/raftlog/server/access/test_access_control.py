@@ -26,14 +26,7 @@ from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.link_state import EventsLink, FillLink, TableLink
 from statemachines.topics.messages import Commit, Part
 from tests.integration.groups.machines import Notes, Written
-from tests.raftlog.server.access.support import (
-    CALLERS,
-    change_list,
-    client_of,
-    guarded,
-    http_of,
-    write_list,
-)
+from tests.raftlog.server.access.support import CALLERS, change_list, client_of, guarded, http_of, write_list
 from tests.raftlog.server.front_end.support import port_of
 from tests.raftlog.server.fuzz.machines import Shop
 from tests.statemachines.topics.raw_client import Connection
