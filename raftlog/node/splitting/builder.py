@@ -38,7 +38,7 @@ class ChildBuilder:
     """Divides a sealed state, in forks if it is large and in memory.
 
     Invariants: a child's snapshots change only while this node's newest list has the attempt, so never after the child
-    has started here. A snapshot of the current attempt is never removed, because the driver may have counted it.
+    has started here. A complete set of snapshots is never replaced in its attempt: the driver may have counted it.
     """
 
     def __init__(
@@ -163,7 +163,9 @@ class ChildBuilder:
         async with self._machines.storing_list:
             if not self.is_current:
                 raise _AttemptEnded
-            if (newest := snapshots.newest(child.group)) is not None and newest.meta == self._meta:
+            # An interrupted build may have run other code, whose children need not fit together with ours.
+            newest = snapshots.newest(child.group)
+            if newest is not None and (newest.meta, newest.digest) == (self._meta, child.digest):
                 return None
             for outdated in snapshots.all(child.group):
                 await snapshots.drop(outdated)
