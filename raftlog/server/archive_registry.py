@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from raftlog.admin.values import ArchiveGap, ArchiveReport, ArchiveStatus
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.storage import Disk, DiskError, LogDamaged, StorageRefused
 from raftlog.storage.checksummed_file import load_checksummed, save_checksummed
 from raftlog.util.clock import Clock
@@ -153,6 +153,9 @@ class ArchiveRegistry:
             if is_final_report or groups_changed:
                 self._save_at = now
             record.archived, record.last_group = archived, report.last_group
+        elif not record.archived and (report.runs or report.single_run):
+            # The archiver copies before it reports progress. Keep every group's log, also after a restart.
+            record.archived, record.last_group, self._save_at = {META_GROUP: 0}, META_GROUP, now
         self._reports[report.archiver] = report, now
         return self._archivers(report.archive)[0].archiver
 
@@ -174,9 +177,7 @@ class ArchiveRegistry:
         """Return the index after which archives still need a group's log, or None if no archive needs it."""
         if self.load_failure:
             return 0
-        indexes = (
-            0 if self._is_starting(id) else record.needed_after(group) for id, record in self._records.items()
-        )
+        indexes = (record.needed_after(group) for record in self._records.values())
         # The archive's last entry stays too: the next archiver compares it, to recognize a clone.
         return min((max(index - 1, 0) for index in indexes if index is not None), default=None)
 
@@ -207,12 +208,6 @@ class ArchiveRegistry:
                 gaps=record.gaps,
                 last_host=record.last_host,
             )
-
-    def _is_starting(self, archive: int) -> bool:
-        """Return whether an archiver is already copying the log, but has not reported any progress yet."""
-        return not self._records[archive].archived and any(
-            archiver.runs or archiver.single_run for archiver in self._archivers(archive)
-        )
 
     def _archivers(self, archive: int) -> list[ArchiveReport]:
         """Return the reports of an archive's live archivers, starting with the archiver that should run.

@@ -78,6 +78,8 @@ class ArchiveService:
             partial(node.read, group, Level.LINEARIZABLE)
         )
         self._check_open(replica)
+        # A node that has become a standby meanwhile ends the read without having applied the entries.
+        is_current = is_current and replica.state.may.end_reads
         state = replica.raft.state
         birth = state.log.base.membership.membership if state.log.first == 1 else None
         if (

@@ -2,6 +2,7 @@
 
 import asyncio
 from random import Random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -9,12 +10,13 @@ import pytest
 from raftlog import Archive, ArchiveError
 from raftlog.admin import Operator
 from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.values import ArchivedGroup, ArchiveReport
+from raftlog.admin.values import ArchivedGroup, ArchiveReport, LogRequest
 from raftlog.archive import NotArchived
 from raftlog.archive.writing import entries
 from raftlog.archive.writing.context import HistoryRewritten
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.archive_registry import ArchiveRegistry
+from raftlog.server.archive_service import ArchiveService
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.network import NetworkConditions
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
@@ -322,6 +324,34 @@ def test_nodes_keep_the_log_for_an_archiver_that_has_not_reported_progress_yet()
     for runs, groups, needed in ((False, (), None), (True, (), 0), (True, (ArchivedGroup(0, 9),), 8)):
         archives.record_report(ArchiveReport(cluster=1, archive=7, archiver=1, runs=runs, groups=groups))
         assert archives.needed_after(0) == needed
+
+
+@cluster_test()
+async def test_a_restarted_node_keeps_the_log_for_a_starting_archiver(world: SimulatedCluster) -> None:
+    disk = SimDisk(Random(1))
+    before, after = ArchiveRegistry(disk, world.clock), ArchiveRegistry(disk, world.clock)
+    for runs in (False, True):
+        before.record_report(ArchiveReport(cluster=1, archive=7, archiver=1, runs=runs))
+        await before.save_when_due()
+    await after.load()
+    assert (after.needed_after(0), after.needed_after(3)) == (0, 0)
+
+
+@cluster_test()
+async def test_a_read_that_a_standby_ends_does_not_prove_the_log_current(world: SimulatedCluster) -> None:
+    host = await wait_for_leader(world)
+    node, state = host.node, host.node.replica(0).state
+    service = ArchiveService(lambda group: node, host.archives, None)
+    request = LogRequest(node.cluster_id, 0, first=0, linearizable=True)
+    assert (await service.read_log(request)).current_at
+    with pytest.MonkeyPatch.context() as patch:
+
+        def read_as_standby(group, level, done) -> None:
+            patch.setattr(type(state), "may", SimpleNamespace(end_reads=False))
+            done(None)
+
+        patch.setattr(node, "read", read_as_standby)
+        assert not (await service.read_log(request)).current_at
 
 
 @cluster_test()
