@@ -166,6 +166,11 @@ def _put(owner: Any, name: str, value: Any) -> None:
 _ANY_NUMBER = sys.maxsize
 
 
+def _is_sealed(thread: int) -> bool:
+    # A module that is first imported in a simulation may keep a guard beyond that simulation.
+    return bool(_GuardState.depth) and not _GuardState.suspended and threading.get_ident() == thread
+
+
 def _guard(
     original: Callable[..., Any],
     description: str,
@@ -180,7 +185,7 @@ def _guard(
     """
 
     def refuse(*args: Any, **kwargs: Any) -> Any:
-        if len(args) < allowed_from and not _GuardState.suspended and threading.get_ident() == thread:
+        if len(args) < allowed_from and _is_sealed(thread):
             if _reject_call(description, alternative) and stub is not None:
                 return stub(*args)
         return original(*args, **kwargs)
@@ -190,7 +195,7 @@ def _guard(
 
 def _guard_seed(original: Callable[..., Any], thread: int) -> Callable[..., Any]:
     def seed(self: random.Random, a: Any = None, *rest: Any, **options: Any) -> Any:
-        if a is None and not _GuardState.suspended and threading.get_ident() == thread:
+        if a is None and _is_sealed(thread):
             _reject_call("random.Random() without a seed", "a generator made from the run's")
         return original(self, a, *rest, **options)
 

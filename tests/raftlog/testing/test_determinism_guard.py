@@ -93,3 +93,9 @@ def test_a_simulation_inside_a_simulation_keeps_the_seal() -> None:
             pass
         with pytest.raises(Unsealed):
             time.time()
+
+
+def test_a_clock_that_was_imported_in_a_simulation_works_afterwards() -> None:
+    with sealed():
+        clock = time.time
+    assert clock() > 0
