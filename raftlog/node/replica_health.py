@@ -92,14 +92,14 @@ class ReplicaHealth:
         """Whether the replica was cut off, has found a leader again, and has yet to catch up."""
         return self._was_cut_off and self._raft.leader is not None and not self.has_caught_up
 
+    def reaches_leader(self, index: Index) -> bool:
+        """Return whether a heartbeat has said how far the leader has applied, and `index` is at least as far."""
+        return self._rounds is not None and index >= self._leader_applied
+
     def _keeps_up(self) -> bool:
         state, applied = self._raft.state, self._apply_queue.applied
         if not (may := self._state.may).take_calls:  # only a standby's log matters to the group
-            return (
-                self._standby_counts()
-                and self._rounds is not None
-                and state.log.durable >= self._leader_applied
-            )
+            return self._standby_counts() and self.reaches_leader(state.log.durable)
         if self._raft.leader is None or not may.inspect or state.installing:
             return False
         if self._raft.leads:  # the first entry of its term follows everything that was committed before

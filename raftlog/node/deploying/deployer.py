@@ -206,12 +206,14 @@ class Deployer:
 
     @property
     def has_whole_log(self) -> bool:
-        """Whether a standby has stored an entry that its leader has committed, and knows which code is in force."""
+        """Whether a standby has stored what its leader has applied, and knows which code is in force."""
         state, standby = self._state, self.standby
         has_heard = self._notice is not None or (self._raft.leads and self.deployment is not None)
         is_following = standby is not None and not standby.why_no_state and self._raft.leads
         index = self._replica.applied if is_following else min(state.committed, state.log.durable)
-        return has_heard and state.log.term_at(index) == state.term
+        # A notice can overtake the entries that a follower has missed within the same term.
+        is_complete = self._raft.leads or self._health.reaches_leader(index)
+        return has_heard and is_complete and state.log.term_at(index) == state.term
 
     @property
     def knows_cluster_to(self) -> Index:

@@ -207,3 +207,20 @@ async def test_without_the_old_code_the_dropped_attributes_come_from_its_snapsho
     host.codes.keep_dropped = lambda group, index, pieces: kept.append(decode(b"".join(pieces)))
     await crash_all(world, Forgetful, keeps_sources=False)
     assert (await until(lambda: kept, 30))[0]["fees"] == [1, 1]
+
+
+@till_test()
+async def test_the_comparison_of_a_changed_class_waits_for_the_missed_entries(world):
+    host = next(host for host in world.hosts if host is not leader_of(world))
+    await pay(world)
+    await asyncio.sleep(1)
+    await host.stop()
+    await pay(world)
+    world.machine = Dearer
+    await host.start()
+    host.disk.hold("sync")
+    await asyncio.sleep(0.8)
+    has_whole_log = deployer_of(host).has_whole_log
+    host.disk.release("sync")
+    assert not has_whole_log
+    await until(lambda: deployer_of(host).has_whole_log)
