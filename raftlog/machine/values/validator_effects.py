@@ -118,7 +118,10 @@ def _steps(code: CodeType) -> list[dis.Instruction]:
     steps = list[dis.Instruction]()
     for step in dis.get_instructions(code):
         if steps and steps[-1].opname == "SWAP" and step.opname in ("POP_TOP", "POP_EXCEPT"):
-            steps.pop()
+            if (
+                depth := (swap := steps.pop()).argval
+            ) > 2:  # from Python 3.15 on, a loop has two values to pop
+                steps.append(swap._replace(argval=depth - 1))
         elif step.opname not in _NO_OPS:
             steps.append(step)
     return steps
