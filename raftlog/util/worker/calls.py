@@ -14,9 +14,11 @@ Example:
 from collections.abc import Callable
 from functools import cache, reduce
 from operator import or_
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, get_type_hints
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 import msgspec
+
+from raftlog.util.annotations import hints_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -56,6 +58,6 @@ def dispatch(service: object, request: msgspec.Struct) -> object:
 
 @cache
 def _types(method: Callable[..., object]) -> tuple[Any, Any]:
-    name, fields = method.__name__, get_type_hints(method)
+    name, fields = method.__name__, hints_of(method)
     result = fields.pop("return")
     return msgspec.defstruct(name, list(fields.items()), tag=f"_{name.title()}"), result

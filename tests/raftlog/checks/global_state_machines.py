@@ -20,6 +20,11 @@ UPLOADS = Path.home() / "uploads"
 GETENV = ctypes.CFUNCTYPE(ctypes.c_char_p, ctypes.c_char_p)(("getenv", ctypes.CDLL(None)))
 
 
+def take_locale() -> None:
+    """Never called: the detector reports only modules whose source takes the node's locale."""
+    locale.setlocale(locale.LC_ALL, "")
+
+
 class Numbering:
     """Counts for the whole process."""
 
