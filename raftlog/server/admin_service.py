@@ -387,6 +387,7 @@ class OperatorService:
         _check_code(node, group)
         if linearizable and not covers:
             await _catch_up(node, group)
+            _check_code(node, group)  # a new standby ends the read without having applied the entries
         accepts_export = linearizable or bool(covers)
         covers = covers or max(node.applied(group), 1)
         if covers > max(node.status(group).last, 1):  # what is in the log is applied soon, as after a start

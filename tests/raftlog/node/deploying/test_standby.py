@@ -8,6 +8,7 @@ from msgspec.msgpack import decode
 from msgspec.structs import replace
 
 from raftlog import Context, Machine, command
+from raftlog.admin import Refused
 from raftlog.core.deployment import MARK, Record, Stage, encode_record
 from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.node.applying.event_stream import EventStream
@@ -224,3 +225,18 @@ async def test_the_comparison_of_a_changed_class_waits_for_the_missed_entries(wo
     host.disk.release("sync")
     assert not has_whole_log
     await until(lambda: deployer_of(host).has_whole_log)
+
+
+@till_test()
+async def test_a_node_that_begins_to_stand_by_offers_no_old_snapshot_for_a_backup(world):
+    host = next(host for host in world.hosts if host is not leader_of(world))
+    await pay(world)
+
+    async def stand_by_meanwhile(node, group):
+        deployer_of(host).stand_by(None, None)
+
+    with (
+        patch("raftlog.server.admin_service._catch_up", stand_by_meanwhile),
+        pytest.raises(Refused, match="code"),
+    ):
+        await world.operator().snapshot(f"{host.name}:2", 0, linearizable=True)
