@@ -2,7 +2,7 @@
 
 The server creates one `Node`. Embedding programs and simulations do the same with other implementations of the
 ports. The class has these sections: lifecycle, operator requests, status, services for components, and the main loop
-that runs the replicas. `ClientRequests`, `NodeHealth` and `Drain` supply its other methods.
+that runs the replicas. `ClientRequests`, `HealthMonitor` and `Drain` supply its other methods.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ from raftlog.node.log_writer import LogWriter
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
 from raftlog.node.membership.removal import MembershipWatch
 from raftlog.node.metrics import NodeCounts, NodeMeasures
-from raftlog.node.node_health import NodeHealth
+from raftlog.node.node_health import HealthMonitor
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.peers import Peers
 from raftlog.node.placement.archive_hold import ArchiveNeeds
@@ -316,7 +316,7 @@ class Node:
             self.settings,
             joining=identity.joining,
         )
-        self.health = NodeHealth(
+        self.health = HealthMonitor(
             self,
             self._replicas,
             self.machines,
@@ -645,7 +645,7 @@ class Node:
 
     @property
     def serving(self) -> bool:
-        """Whether this node is ready for clients (see `NodeHealth`)."""
+        """Whether this node is ready for clients (see `HealthMonitor`)."""
         return self.health.serving
 
     @property

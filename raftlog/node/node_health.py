@@ -1,4 +1,4 @@
-"""`NodeHealth`: whether a node serves, whether it is ready, and which of its replicas count."""
+"""`HealthMonitor`: whether a node serves, whether it is ready, and which of its replicas count."""
 
 from collections.abc import Callable, Collection
 from itertools import chain
@@ -17,7 +17,7 @@ _LEADERLESS_TIMEOUTS = 10
 """Election timeouts after startup for which a placed group without a leader keeps the node from serving."""
 
 
-class NodeHealth:
+class HealthMonitor:
     """Judges the whole node from its replicas, its disk and its membership, and reports each change.
 
     To *serve*, group 0 must have applied what was committed at startup and know a leader. Every other group must have

@@ -31,8 +31,8 @@ class EntryClock:
             self.skip(elapsed, level)
         context.left_out = self.offset
         context.index = entry.index
-        context.log_time = runner.log_clock.log_time = entry.log_time
-        runner.log_clock.monotonic = entry.log_time - self.offset
+        context.log_time = entry.log_time
+        self.set(entry.log_time)
 
     def skip(self, gap: Micros, level: int) -> None:
         """Exclude a span of log time from all durations."""

@@ -54,7 +54,7 @@ _UNCONFIRMED_REPLY = refusal(
 )
 
 
-class CodeGate(Protocol):
+class DeploymentHold(Protocol):
     """Says whether a leader's class is the one that will run new commands (`raftlog.node.deploying`)."""
 
     @property
@@ -84,7 +84,7 @@ class ProposalQueue:
         state: ReplicaState,
         command_versions: CommandVersions,
         counts: GroupCounts,
-        deployer: CodeGate,
+        deployer: DeploymentHold,
     ) -> None:
         self._context = context
         self._failpoints = context.failpoints

@@ -70,9 +70,8 @@ class ReplicaReads:
             # Read the clock again: since this run began, the lease may have expired and a new read may have
             # arrived.
             self._raft.read_index(request.id, self._context.clock.monotonic(), lease=request.lease)
-            self._context.schedule_full_run_at(
-                self._raft.role.timeout, now
-            )  # the core's timeout for the read
+            # The core now has a timeout for the read.
+            self._context.schedule_full_run_at(self._raft.role.timeout, now)
 
     def on_read_index(self, read: Read) -> None:
         """Take the core's response to a request for a read index."""

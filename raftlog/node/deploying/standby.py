@@ -200,7 +200,7 @@ class Standby:
                     await asyncio.sleep(_RETRY_SECONDS)
             except _STORAGE_ERRORS as error:
                 if isinstance(error, LogDamaged) and self._base is not None:
-                    self._replica.rebuild(damaged=(self._base, error))
+                    self._replica.replace_damaged(self._base, error)
                     return
                 self._failure = f"it cannot prepare for its new code, and tries again: {error}"
                 self._on_event(self._failure, WARNING)

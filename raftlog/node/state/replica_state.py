@@ -63,7 +63,6 @@ class ReplicaState:
         """`create_core` is `Raft` with the arguments that do not depend on the state."""
         self.context = context
         self.group = group
-        self._on_event = on_event
         # The state machine, the queue that applies entries to it, and the stream of its events.
         self.apply_queue = ApplyQueue(
             machine,
@@ -103,9 +102,7 @@ class ReplicaState:
         self._quarantine: Quarantine = Quarantine(raft, queue, context.clock, quorum_timeout)
         self.when_confirmed = self._quarantine.hold
         """Calls its first argument once the current state is known to be the quorum's, or else its second."""
-        self._recorder = StateRecorder(
-            context, group, queue, self.replay, lambda: self.may.vouch and self.can_capture, on_event
-        )
+        self._recorder = StateRecorder(context, group, queue, self.replay, self._can_record, on_event)
         self.snapshot_schedule = schedule = SnapshotSchedule(
             context,
             group,
@@ -166,6 +163,10 @@ class ReplicaState:
         """Whether the state may be saved, and no entry is half applied."""
         return self.apply_queue.is_between_entries and self.may.save
 
+    def _can_record(self) -> bool:
+        may = self.may
+        return may.save and may.vouch and self.apply_queue.is_between_entries
+
     @property
     def may_query_as_last_resort(self) -> bool:
         """Whether only the disk has stopped the replica, between two commands, and no leader could answer instead."""
@@ -223,8 +224,8 @@ class ReplicaState:
         self.fetcher.remove_incomplete(now)
         self._report_origin(now)
         # Tell the core when the state starts or stops restoring, so that other nodes lead meanwhile.
-        if self.has_replayed is self.is_catching_up:
-            self.is_catching_up = not self.is_catching_up
+        if (is_catching_up := not self.has_replayed) != self.is_catching_up:
+            self.is_catching_up = is_catching_up
             self.raft.state_restoring(self.is_catching_up, now)
         # If applying had stopped and its retry is due, rebuild the state from a snapshot and the log.
         if self.apply_queue.retry(now):
@@ -353,12 +354,13 @@ class ReplicaState:
 
     # -- replacing the state
 
-    def rebuild(self, damaged: tuple[Manifest, Exception] | None = None) -> None:
-        """Begin again from the newest usable snapshot, after setting aside a `damaged` one."""
-        if damaged is None:
-            self._restorer.begin()
-        else:
-            self._restorer.replace_damaged(*damaged)
+    def rebuild(self) -> None:
+        """Begin again from the newest usable snapshot."""
+        self._restorer.begin()
+
+    def replace_damaged(self, snapshot: Manifest, damage: Exception) -> None:
+        """Set a damaged snapshot aside, and rebuild the state without it."""
+        self._restorer.replace_damaged(snapshot, damage)
 
     def stand_by(self, index: Index) -> None:
         """Give up the state, and keep the entries after `index` for a standby's helper."""
@@ -406,7 +408,7 @@ class ReplicaState:
         return (is_deploying or is_placed) and not self._fence.active
 
     def install(self, meta: SnapshotMeta) -> None:
-        """Replace the state with that of the fetched snapshot."""
+        """Restore the fetched snapshot in place of the current state."""
         fetched = self.fetcher.last_fetched
         assert fetched is not None, "the core requests an install, but no snapshot was fetched"
         assert fetched.meta == meta, f"{meta} is to be installed, fetched was {fetched}"
@@ -437,10 +439,12 @@ class ReplicaState:
 
     def _take_snapshot(self, now: Micros) -> None:
         schedule, may, work = self.snapshot_schedule, self.may, None
-        if may.save and not may.compact:
-            if self.can_capture:
+        if not may.save:
+            return
+        if not may.compact:
+            if self.apply_queue.is_between_entries:
                 work = schedule.begin_export(now, self.replay.last_state)
-        elif may.save and schedule.due(now) and self.can_capture:
+        elif schedule.due(now) and self.apply_queue.is_between_entries:
             work = schedule.begin_snapshot(self.applier, now, self.replay.last_state)
         if work is not None:
             self.context.start_background(work)
