@@ -26,7 +26,7 @@ StoredNames: TypeAlias = tuple[tuple[str, tuple[tuple[str, str], ...]], ...]
 
 
 class Code(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of a state machine's class and of the user's modules that the class imports.
+    """The identity of a state machine's class, of the user's modules that it imports, and of what they run on.
 
     All ready-made classes are the same code, because feature levels cover their changes.
     """
@@ -40,7 +40,11 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
     modules: tuple[tuple[str, int], ...] = ()
     """The name and hash of each module, sorted."""
     per_host: tuple[str, ...] = ()
-    """The modules whose constants differ between hosts. Only digests check those, as they check variables."""
+    """The modules, libraries and files that differ between hosts. Only digests check those, as they check variables."""
+    environment: Surroundings | None = None
+    """The libraries, the data files and the release's name. None below `NAMES_ENVIRONMENT`, and outside a node."""
+    former: "Code | None" = None
+    """The identity that release 0.5.0 gives the same sources, if that is another. No log holds this field."""
 
     def __str__(self) -> str:
         return f"{self.spec} ({self.id})" if self.id else self.spec
@@ -52,6 +56,8 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
 
     def may_run(self, in_force: "Code") -> bool:
         """Return whether a node with this code may run the entries of the code `in_force`."""
+        if self.former is not None and in_force.environment is None and self.former.may_run(in_force):
+            return True
         return self.logic == in_force.logic and self.differing_modules(in_force) <= set(in_force.per_host)
 
     def differing_modules(self, other: "Code") -> set[str]:

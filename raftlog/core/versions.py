@@ -32,7 +32,7 @@ LEVEL = 11
   `Sql` drops the last change that its subscribers have confirmed, and `OBEYS_KEY_PRAGMAS`.
   Its change data capture covers the cascades of drops, and cascades within a table. The check of references
   accepts binary keys.
-- Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS` and `KEEPS_REBUILT_TABLES`.
+- Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS`, `KEEPS_REBUILT_TABLES` and `NAMES_ENVIRONMENT`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -138,6 +138,8 @@ REMEMBERS_ROLLBACKS = 11
 """The first level at which sessions and idempotency keys store whether a command with a fault was rolled back."""
 KEEPS_REBUILT_TABLES = 11
 """The first level at which a table that a rename replaces keeps its referring rows, and all other drops warn."""
+NAMES_ENVIRONMENT = 11
+"""The first level at which a switch also names the libraries, the data files and the release of its code."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

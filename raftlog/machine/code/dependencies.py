@@ -50,6 +50,12 @@ def inputs(machine: type) -> Mapping[str, str]:
     return dict(list(found.items())[:_MAX_ITEMS])
 
 
+def environment_of(machine: type) -> Mapping[str, str]:
+    """Return the libraries and data files whose change is a deployment, each with its version or hash."""
+    files = {name: value for name, value in inputs(machine).items() if name.startswith("the file ")}
+    return {**libraries(machine), **files}
+
+
 def _version_of(package: str) -> str:
     """Return a package's version or hash, or "" if it is missing. The result is the same before and after an import."""
     try:
