@@ -2,6 +2,9 @@
 
 - `sources`, `fingerprint`: the modules of a class, and their hash.
 - `dependencies`: the libraries, variables and files that a class uses.
+- `installed`: the libraries, with their requirements.
+- `data_files`, `path_expressions`: the files that a class reads.
+- `file_hashes`: reads files in folders and zip files.
 - `stored_names`: the names under which a class stores its values.
 - `handler_modules`: finds handlers that would not run.
 """

@@ -1,7 +1,8 @@
 """Lists the libraries, environment variables and data files that a user's state machine may depend on.
 
-The list explains a replay that differs. It is found by reading the class's source, so it misses a variable or file
-whose name is computed.
+`environment_of` is part of the code's identity, so it must not vary within a release. `libraries` and `inputs` are only
+hints that explain a replay that differs. Logs hold their values, which must therefore stay comparable. All three read
+the class's source, so they may miss what has a computed name.
 """
 
 import ast
@@ -17,6 +18,8 @@ from pathlib import Path
 
 import xxhash
 
+from raftlog.machine.code.data_files import data_files_of
+from raftlog.machine.code.installed import libraries_of
 from raftlog.machine.code.sources import BUNDLED, sources_of
 from raftlog.util.syntax_trees import parse_source
 
@@ -24,6 +27,18 @@ _MAX_NAME_LENGTH = 200
 _MAX_HASHED_BYTES = 16 << 20
 _MAX_ITEMS = 200
 _VERSION = re.compile(rb"""^__version__(?: *: *str)? *= *["']([!#-&(-~]+)["']""", re.MULTILINE)
+
+
+@cache
+def environment_of(machine: type) -> Mapping[str, str]:
+    """Return the libraries and data files whose change is a deployment, as they were at the first call.
+
+    Example: `{"pyyaml": "6.0.2", "six": "1.17.0 #9c0d…", "money": "#51e2…", "the file shop/rates.json": "#07ab…"}`.
+    The result is equal on hosts that have the same release, wherever it is installed and whatever has been imported.
+    """
+    own = sources_of(machine).modules
+    files = {f"the file {name}": value for name, value in data_files_of(own).items()}
+    return dict(sorted({**libraries_of(own), **files}.items()))
 
 
 @cache
@@ -48,12 +63,6 @@ def inputs(machine: type) -> Mapping[str, str]:
                 if content_hash := _hash_of_file(folder / text):
                     found[f"the file {text}"] = content_hash
     return dict(list(found.items())[:_MAX_ITEMS])
-
-
-def environment_of(machine: type) -> Mapping[str, str]:
-    """Return the libraries and data files whose change is a deployment, each with its version or hash."""
-    files = {name: value for name, value in inputs(machine).items() if name.startswith("the file ")}
-    return {**libraries(machine), **files}
 
 
 def _version_of(package: str) -> str:

@@ -6,6 +6,7 @@ file changes nothing in a running node.
 """
 
 import ast
+import os
 import re
 import sys
 import sysconfig
@@ -31,6 +32,10 @@ BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
 INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 _INSTALLED_FOLDERS = {"site-packages", "dist-packages"}
+_STANDARD_FOLDERS = (
+    os.path.join(sysconfig.get_path("stdlib"), ""),
+    os.path.join(sysconfig.get_path("platstdlib", vars={"platbase": sys.base_exec_prefix}), ""),
+)
 _DYNAMIC_IMPORT = re.compile(
     r"\b(import_module|__import__|ImportString|import_string|resolve_name|iter_modules|walk_packages)\b"
 )
@@ -105,8 +110,8 @@ def sources_of(machine: type) -> Sources:
     """Return the sources of a class. The result never changes for that class."""
     if (known := _of_class.get(machine)) is None:
         spec = f"{machine.__module__}:{machine.__qualname__}"
-        defining = [base.__module__ for base in machine.__mro__ if not _is_foreign(base.__module__)]
-        modules = [] if _is_foreign(machine.__module__) else find_sources(defining)
+        defining = [base.__module__ for base in machine.__mro__ if not is_foreign(base.__module__)]
+        modules = [] if is_foreign(machine.__module__) else find_sources(defining)
         known = _of_class[machine] = Sources(spec, modules, defining)
     return known
 
@@ -144,38 +149,44 @@ def find_sources(roots: Sequence[str]) -> list[Source]:
     while waiting:
         name = waiting.pop()
         top = name.partition(".")[0]
-        if name in seen or _is_foreign(name) or (name == "__main__" and name not in roots):
+        if name in seen or is_foreign(name) or (name == "__main__" and name not in roots):
             continue
         seen.add(name)
         waiting += filter(None, [name.rpartition(".")[0]])
-        if top not in packages and not _is_in_project(_locate(top, specs)):
+        if top not in packages and not _is_in_project(locate(top, specs)):
             continue
         if (source := _source_of(name, specs)) is None:
             continue
         found[name] = source
         waiting += source.imports
         if source.imports_dynamically:
-            waiting += _modules_below(top, _locate(top, specs))
+            waiting += _modules_below(top, locate(top, specs))
     return [found[name] for name in sorted(found)]
 
 
 def _source_of(name: str, specs: dict[str, ModuleSpec | None]) -> Source | None:
     """Return the text that a module was imported from, or will be. Only an unknown module's file is read."""
     if (module := sys.modules.get(name)) is None:
-        source = _pinned.get(name) or _read(name, _locate(name, specs))
+        source = _pinned.get(name) or _read(name, locate(name, specs))
         pin(filter(None, [source]))
         return source
     loader = getattr(module, "__dict__", {}).get("__loader__")  # a reload replaces it
     if isinstance(loader, _PinnedLoader):
         return loader.source
     if name not in _imported or _imported[name][0] is not loader:
-        _imported[name] = loader, _read(name, _locate(name, specs))
+        _imported[name] = loader, _read(name, locate(name, specs))
     return _imported[name][1]
 
 
-def _is_foreign(name: str) -> bool:
+def is_foreign(name: str) -> bool:
+    """Return whether a module belongs to Python or to raftlog."""
     top = name.partition(".")[0]
     return top in BUNDLED or (top in sys.stdlib_module_names and top != "__main__")
+
+
+def is_part_of_python(file: str) -> bool:
+    """Return whether a file belongs to the standard library, whose folder may also hold the installed packages."""
+    return file.startswith(_STANDARD_FOLDERS) and _INSTALLED_FOLDERS.isdisjoint(Path(file).parts)
 
 
 def _is_in_project(spec: ModuleSpec | None) -> bool:
@@ -186,7 +197,7 @@ def _is_in_project(spec: ModuleSpec | None) -> bool:
     )
 
 
-def _locate(name: str, known: dict[str, ModuleSpec | None]) -> ModuleSpec | None:
+def locate(name: str, known: dict[str, ModuleSpec | None]) -> ModuleSpec | None:
     """Find a module without importing it or its packages."""
     if name not in known:
         known[name] = None
@@ -199,7 +210,7 @@ def _locate(name: str, known: dict[str, ModuleSpec | None]) -> ModuleSpec | None
                 spec.submodule_search_locations = None if folders is None else list(folders)
             elif not parent:
                 known[name] = find_spec(name)
-            elif (outer := _locate(parent, known)) and (folders := outer.submodule_search_locations):
+            elif (outer := locate(parent, known)) and (folders := outer.submodule_search_locations):
                 known[name] = _find_in(name, list(folders))
     return known[name]
 
