@@ -2,7 +2,7 @@
 
 - Simulation: `sim`, `soak`, `replay`, `shrink`, `verify`, `explore`, `mutants`. `sim_options` has their shared
   options.
-- Real processes: `real`, `rehearse`, `report`, `record`, `against`.
+- Real processes: `real`, `rehearse`, `releases`, `report`, `record`, `against`.
 - Recorded histories: `check`.
 
 `fault` is the command `raftlog fault`. It speaks `fault_protocol` to `fault_server`, which runs
@@ -30,6 +30,7 @@ _COMMANDS = {
     "explore": ("jepsen_like.cli.explore:explore", "Try every order of events in a small cluster."),
     "real": ("jepsen_like.cli.real:real", "Run real processes under faults."),
     "rehearse": ("jepsen_like.cli.rehearse:rehearse", "Run the production setup under untidy traffic."),
+    "releases": ("jepsen_like.cli.releases:releases", "Release an application again and again, under load."),
     "report": ("jepsen_like.cli.report:report", "Render the pages of real runs again."),
     "record": ("jepsen_like.cli.record:record", "Print a line for each real run, or a table."),
     "mutants": ("jepsen_like.cli.mutants:mutants", "Plant known bugs, and check that they are found."),

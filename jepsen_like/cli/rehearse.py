@@ -20,7 +20,7 @@ from jepsen_like.util.exit_codes import Exit
 from raftlog.cli.parameters import WholeDuration
 from raftlog.util.stray_files import list_folder
 
-_EXIT_CODES = {"passed": Exit.CLEAN, "failed": Exit.FAILED, "invalid": Exit.INVALID}
+EXIT_CODES = {"passed": Exit.CLEAN, "failed": Exit.FAILED, "invalid": Exit.INVALID}
 
 
 @click.command()
@@ -76,7 +76,7 @@ def rehearse(
     names = tuple(name for name in DISTURBANCES if name in (only or DISTURBANCES) and name not in without)
     # Resolving a symbolic link would leave the interpreter's virtual environment.
     options = Options(seconds=duration, seed=seed, disturbances=names, python=os.path.abspath(python))
-    directory = _prepare(directory)
+    directory = prepare_directory(directory)
     try:
         report = asyncio.run(_run(options, directory))
     except CannotRehearse as error:
@@ -87,10 +87,10 @@ def rehearse(
         print_json(report)
     else:
         _print_report(report, directory)
-    return _EXIT_CODES[report.outcome]
+    return EXIT_CODES[report.outcome]
 
 
-def _prepare(directory: Path | None) -> Path:
+def prepare_directory(directory: Path | None) -> Path:
     """Create the directory of the run."""
     try:
         if directory is None:

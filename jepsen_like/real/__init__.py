@@ -8,6 +8,7 @@
 - `faults/`: fault schedules, and the nemesis that injects them. `jepsen_like.faults` defines the faults.
 - `runs/`: a single run with its clients and checks, and matrices of runs.
 - `rehearsal/`: the production rehearsal, which runs the deployment guide's cluster under untidy traffic.
+- `releases/`: the rehearsal of releases, which deploys an application again and again under checked load.
 - `application/`: the proxies between a user's application and the nodes.
 - `raft_cluster`, `async_cluster`: the clusters behind the pytest fixtures. `handles` has the objects that they return.
 """

@@ -1,0 +1,96 @@
+"""Builds the virtual environment of a release, offline and in a few milliseconds.
+
+The application `shop` and the library `taxes` are installed from wheels. raftlog and Django come from this
+interpreter's environment, through a `.pth` file. Django's settings are in a module that the application never imports.
+"""
+
+import base64
+import hashlib
+import os
+import site
+import sysconfig
+import venv
+import zipfile
+from collections.abc import Mapping
+from importlib.resources import files
+from pathlib import Path
+
+import raftlog
+from jepsen_like.real.releases.plan import Release
+
+
+def install(release: Release, directory: Path) -> None:
+    """Create a virtual environment with the release in a new directory."""
+    venv.EnvBuilder(symlinks=True).create(directory)
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(directory)}))
+    shared = [*site.getsitepackages(), str(Path(raftlog.__file__).parents[1])]
+    (packages / "shared.pth").write_text("".join(f"{path}\n" for path in shared))
+
+    application = {
+        "shop/__init__.py": "",
+        "shop/ledger.py": _render("ledger.py.in", release),
+        "shop/fees.json": f'{{"fee": {release.data}}}\n',
+        "shop/management/commands/traffic.py": _render("traffic.py.in", release),
+    }
+    # Like many libraries, this one is imported under another name than it is installed, and has no `__version__`.
+    library = {
+        "taxes/__init__.py": "",
+        "taxes/rates.py": f"def rate():\n    return {release.library}\n",
+    }
+    for wheel in (
+        _write_wheel(directory, "shop", f"{release.code}.{release.data}", application),
+        _write_wheel(directory, "python_taxes", f"{release.library}.0", library),
+    ):
+        with zipfile.ZipFile(wheel) as archive:
+            archive.extractall(packages)
+
+    (directory / "etc").mkdir()
+    (directory / "etc/production.py").write_text(
+        f'INSTALLED_APPS = ["shop"]\nSURCHARGE = {release.setting}\n'
+    )
+
+
+def variables(release: Release, directory: Path) -> dict[str, str]:
+    """Return the environment variables of the programs that run in the environment at `directory`."""
+    return inherited_variables() | {
+        "PYTHONUNBUFFERED": "1",
+        "PYTHONPATH": str(directory / "etc"),
+        "DJANGO_SETTINGS_MODULE": "production",
+        "RAFTLOG_RELEASE": release.name,
+    }
+
+
+def inherited_variables() -> dict[str, str]:
+    """Return this process's variables, except those that could point a program at another cluster or other modules."""
+    return {name: value for name, value in os.environ.items() if not name.startswith(("RAFTLOG_", "PYTHON"))}
+
+
+def _render(template: str, release: Release) -> str:
+    """Fill in a template. A line with `$mark` or `$option` is repeated for each of the release's marks or options."""
+    lines = []
+    for line in (files(__package__) / "application" / template).read_text().splitlines(keepends=True):
+        if "$mark" in line:
+            lines += [line.replace("$mark", str(mark)) for mark in release.marks]
+        elif "$option" in line:
+            lines += [line.replace("$option", str(option)) for option in release.options]
+        else:
+            lines.append(line.replace("$code", str(release.code)))
+    return "".join(lines)
+
+
+def _write_wheel(directory: Path, name: str, version: str, sources: Mapping[str, str]) -> Path:
+    info = f"{name}-{version}.dist-info"
+    contents = {
+        **sources,
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n",
+        f"{info}/WHEEL": "Wheel-Version: 1.0\nGenerator: jepsen_like\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+    }
+    record = []
+    wheel = directory / f"{name}-{version}-py3-none-any.whl"
+    with zipfile.ZipFile(wheel, "w") as archive:
+        for path, text in contents.items():
+            archive.writestr(path, data := text.encode())
+            digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
+            record.append(f"{path},sha256={digest},{len(data)}\n")
+        archive.writestr(f"{info}/RECORD", "".join([*record, f"{info}/RECORD,,\n"]))
+    return wheel

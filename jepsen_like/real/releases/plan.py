@@ -1,0 +1,133 @@
+"""The seeded plan of a rehearsal: what each release changes, how it goes out, and when nodes are killed."""
+
+from collections.abc import Iterator, Sequence
+from random import Random
+from typing import Literal, TypeVar, get_args
+
+import msgspec
+from msgspec.structs import replace
+
+T = TypeVar("T")
+
+Change = Literal["code", "library", "data", "setting", "field", "client"]
+Method = Literal["rolling", "at-once", "canary", "empty-hosts"]
+Moment = Literal["stop", "start"]
+Tariff = tuple[int, int, int, int]
+"""The code, library, data file and setting that a command ran with."""
+
+_MAX_DELAYS: dict[Moment, tuple[float, ...]] = {"stop": (0.02, 0.3), "start": (2.0, 5.0)}
+"""A stop takes a fraction of a second, and the state crosses to new code a few seconds after a start."""
+
+
+class Release(msgspec.Struct, frozen=True, kw_only=True):
+    """What is installed on a host. Each number is that of the release which last changed the part."""
+
+    number: int = 1
+    code: int = 1
+    library: int = 1
+    data: int = 1
+    setting: int = 1
+    name: str = ""
+    """The value of RAFTLOG_RELEASE."""
+    marks: tuple[int, ...] = (1,)
+    """The stored fields that come and go."""
+    options: tuple[int, ...] = ()
+    """The fields and parameters that clients may send."""
+
+    @property
+    def tariff(self) -> Tariff:
+        return self.code, self.library, self.data, self.setting
+
+
+class Kill(msgspec.Struct, frozen=True, kw_only=True):
+    """A SIGKILL, `delay` seconds after the operator stops or starts nodes for the time number `ordinal`, from 0."""
+
+    moment: Moment
+    ordinal: int
+    delay: float
+    victims: tuple[int, ...]
+    """Positions in the list of hosts. Without any, the nodes that the operator stops or starts are killed."""
+
+
+class Step(msgspec.Struct, frozen=True, kw_only=True):
+    """One release and its rollout."""
+
+    release: Release
+    changes: tuple[Change, ...]
+    method: Method
+    order: tuple[int, ...]
+    """The positions of the hosts, in the order in which they get the release."""
+    is_client_first: bool
+    kills: tuple[Kill, ...]
+
+    def __str__(self) -> str:
+        name = ", named" if self.release.name == f"v{self.release.number}" else ""
+        client = "first" if self.is_client_first else "last"
+        return f"{'+'.join(self.changes)}{name}, {self.method}, client {client}"
+
+
+def generate_steps(random: Random, *, nodes: int, count: int, kill: bool) -> Iterator[Step]:
+    """Yield the steps that follow `Release()`. Any few steps together have every change and every method."""
+    methods = _shuffled_rounds(random, get_args(Method))
+    main_changes = _shuffled_rounds(random, get_args(Change))
+    current = Release()
+    for number in range(2, count + 2):
+        method, main = next(methods), next(main_changes)
+        # Half of the releases change one thing, because a second change could hide that the first goes unnoticed.
+        share = random.choice([0.0, 0.4])
+        changes = tuple(each for each in get_args(Change) if each == main or random.random() < share)
+        # The canary of a single node takes effect, so reverting it would bring a removed field back empty.
+        may_remove = method != "canary" or nodes > 1
+        release = _next_release(random, current, number, changes, may_remove=may_remove)
+        rounds = 1 if method == "at-once" else 2 if method == "canary" else nodes
+        # Drawn in any case, so that a seed has the same releases with and without kills.
+        kills = tuple(_generate_kill(random, nodes, rounds) for _ in range(random.randint(1, 2)))
+        yield Step(
+            release=release,
+            changes=changes,
+            method=method,
+            order=tuple(random.sample(range(nodes), nodes)),
+            is_client_first=random.random() < 0.5,
+            kills=kills if kill else (),
+        )
+        if method != "canary":
+            current = release
+
+
+def _next_release(
+    random: Random, current: Release, number: int, changes: Sequence[Change], *, may_remove: bool
+) -> Release:
+    marks = current.marks
+    if "field" in changes:
+        # A release that removes one field and adds another needs approval, which is a manual step.
+        if may_remove and marks and random.random() < 0.5:
+            removed = random.choice(marks)
+            marks = tuple(mark for mark in marks if mark != removed)
+        else:
+            marks = (*marks, number)
+    return replace(
+        current,
+        number=number,
+        code=current.code if {"code", "field", "client"}.isdisjoint(changes) else number,
+        library=number if "library" in changes else current.library,
+        data=number if "data" in changes else current.data,
+        setting=number if "setting" in changes else current.setting,
+        name=f"v{number}" if "setting" in changes or random.random() < 0.2 else current.name,
+        marks=marks,
+        options=(*current.options, number) if "client" in changes else current.options,
+    )
+
+
+def _generate_kill(random: Random, nodes: int, rounds: int) -> Kill:
+    moment: Moment = random.choice(get_args(Moment))
+    return Kill(
+        moment=moment,
+        ordinal=random.randrange(rounds),
+        delay=random.uniform(0, random.choice(_MAX_DELAYS[moment])),
+        victims=random.choice([(), (random.randrange(nodes),), tuple(range(nodes))]),
+    )
+
+
+def _shuffled_rounds(random: Random, values: Sequence[T]) -> Iterator[T]:
+    while True:
+        yield from random.sample(values, len(values))

@@ -1,0 +1,37 @@
+"""The rehearsal of releases, from the command line."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+from typing import get_args
+
+import pytest
+
+from jepsen_like.real.releases.plan import Change, Method
+from jepsen_like.util.exit_codes import Exit
+
+# `make rehearse` runs these tests, with a longer time limit than other tests have.
+pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.new_interpreters, pytest.mark.linux]
+
+
+def rehearse(directory: Path, *flags: str) -> dict[str, int]:
+    command = [sys.executable, "-m", "jepsen_like", "releases", *flags]
+    done = subprocess.run(
+        [*command, "--json", "--dir", directory], capture_output=True, text=True, check=False
+    )
+    assert done.stdout, done.stderr
+    report = json.loads(done.stdout)
+    assert done.returncode == Exit.CLEAN, f"{' '.join(command)}\n{done.stderr}\n{report['failure']}"
+    return report["tally"]
+
+
+def test_releases_with_clean_stops_need_no_manual_step(tmp_path: Path) -> None:
+    tally = rehearse(tmp_path, "--count", "8", "--seed", "1")
+    assert all(tally[f"method {method}"] == 2 for method in get_args(Method))
+    assert all(tally[f"change {change}"] for change in get_args(Change))
+
+
+def test_the_messages_restore_service_after_kills(tmp_path: Path) -> None:
+    tally = rehearse(tmp_path, "--count", "2", "--seed", "1", "--kill")
+    assert tally["kills"]
