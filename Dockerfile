@@ -26,6 +26,7 @@ ENV PATH=/opt/raftlog/bin:$PATH PYTHONUNBUFFERED=1
 WORKDIR /data
 USER raftlog
 EXPOSE 7001
+# A stopping node writes a snapshot, for which Docker's ten seconds may be too short: use `docker run --stop-timeout 300`.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["raftlog"]
 CMD ["--help"]

@@ -2,7 +2,8 @@
 #
 # Environment variables:
 #   RAFTLOG_MACHINE               the state machine, as module:Class; the volumes remember it
-#   RAFTLOG_ACCEPT                the value of --accept-code, such as `results` for code that changes what commands do
+#   RAFTLOG_RELEASE               a name for your release; change it with any setting that commands depend on
+#   RAFTLOG_ACCEPT                further values of --accept-code, such as the approval that `raftlog status` asks for
 #   RAFTLOG_PORT_1, _2, _3        the gRPC ports on the host
 #   RAFTLOG_HTTP_PORT_1, _2, _3   the HTTP ports on the host
 #   RAFTLOG_BASE                  the base image; see the Dockerfile
@@ -15,7 +16,9 @@ x-raftlog: &raftlog
 x-node: &node
   <<: *raftlog
   restart: unless-stopped
-  stop_grace_period: 20s # longer than `--drain` (5 seconds) plus the time to close the log
+  stop_grace_period: 300s # a stopping node writes the snapshot from which the next release starts
+  environment:
+    RAFTLOG_RELEASE: ${RAFTLOG_RELEASE:-}
   healthcheck:
     # Healthy while /readyz returns 200. The image has no curl. Compose does not restart an unhealthy container.
     test:
@@ -51,7 +54,7 @@ services:
       - --http=0.0.0.0:7080
       - --insecure # the network of these containers is trusted, and ports are published on loopback only
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
-      - --accept-code=${RAFTLOG_ACCEPT:-}
+      - --accept-code=results,${RAFTLOG_ACCEPT:-}
     ports: ["127.0.0.1:${RAFTLOG_PORT_1:-7001}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_1:-7081}:7080"]
     volumes: ["n1:/data"]
 
@@ -67,7 +70,7 @@ services:
       - --http=0.0.0.0:7080
       - --insecure
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
-      - --accept-code=${RAFTLOG_ACCEPT:-}
+      - --accept-code=results,${RAFTLOG_ACCEPT:-}
     ports: ["127.0.0.1:${RAFTLOG_PORT_2:-7002}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_2:-7082}:7080"]
     volumes: ["n2:/data"]
 
@@ -83,7 +86,7 @@ services:
       - --http=0.0.0.0:7080
       - --insecure
       - --machine=${RAFTLOG_MACHINE:-statemachines.kv:KeyValue}
-      - --accept-code=${RAFTLOG_ACCEPT:-}
+      - --accept-code=results,${RAFTLOG_ACCEPT:-}
     ports: ["127.0.0.1:${RAFTLOG_PORT_3:-7003}:7001", "127.0.0.1:${RAFTLOG_HTTP_PORT_3:-7083}:7080"]
     volumes: ["n3:/data"]
 

@@ -37,7 +37,7 @@ spec:
     metadata:
       labels: {app: raftlog}
     spec:
-      terminationGracePeriodSeconds: 90 # the preStop hook, plus time to transfer leadership and finish the requests
+      terminationGracePeriodSeconds: 600 # half for the preStop hook, and half for the snapshot of a clean stop
       automountServiceAccountToken: false
       enableServiceLinks: false # their variables could be mistaken for raftlog's own
       affinity:
@@ -66,20 +66,29 @@ spec:
             - --http=0.0.0.0:7080
             - --tls-mutual
             - --machine=statemachines.kv:KeyValue
-            # Add --accept-code=results to deploy code that changes what your commands do.
+            - --accept-code=results # new code may change what commands do, because it runs only new commands
           env:
             - name: POD
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: RAFTLOG_RELEASE # the hash of this pod template, so a new image or variable is a deployment
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}
             - {name: DOMAIN, value: raftlog.$(NAMESPACE).svc}
-            - {name: RAFTLOG_NODES, value: "localhost:7001"} # for the hook, and for `kubectl exec`
+            - {name: RAFTLOG_NODES, value: "localhost:7001"} # for the probe, the hook, and for `kubectl exec`
             - {name: RAFTLOG_TLS_CA, value: /tls/ca.pem}
             - {name: RAFTLOG_TLS_CERT, value: /tls/raftlog.pem}
             - {name: RAFTLOG_TLS_KEY, value: /tls/raftlog.key}
           ports:
             - {name: grpc, containerPort: 7001}
             - {name: http, containerPort: 7080}
+          # A rolling update stops the pod with the next lower number as soon as this pod is ready. That pod may be the
+          # last that runs the code in force, so this pod counts as started only once the cluster can do without that pod.
+          startupProbe:
+            exec: {command: [sh, -c, 'n=${POD##*-}; [ "$n" = 0 ] || raftlog may-stop "${POD%-*}-$((n - 1))"']}
+            periodSeconds: 5
+            timeoutSeconds: 30
+            failureThreshold: 1000000 # restarting this pod would not help
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: HTTPS}
             initialDelaySeconds: 10
@@ -91,15 +100,16 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
           lifecycle:
-            preStop: # a rolling update does not notice that a pod with a lower number is down
-              exec: {command: [sh, -c, 'raftlog may-stop "$POD" --wait 60 || true']}
+            # A hook can delay a stop, but cannot refuse it. If this hook fails, the pod's events give the reason.
+            preStop:
+              exec: {command: [sh, -c, 'raftlog may-stop "$POD" --wait 300']}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
             # For a state of up to 500 MB in memory. A snapshot or a deployment needs up to three copies of the state,
-            # and a container that exceeds its limit is killed as a whole.
+            # plus 500 MiB for the node, its helper and the probe. A container that exceeds its limit is killed as a whole.
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
           volumeMounts:

@@ -28,12 +28,26 @@ KUBECTL = "kubectl --kubeconfig /data/kubeconfig"
 FETCH = """import ssl, sys, urllib.request
 print(urllib.request.urlopen(sys.argv[1], context=ssl._create_unverified_context(), timeout=5).read().decode())"""
 
+VISITS = """import os
+from raftlog import Machine, command
+
+class Visits(Machine):
+    releases: tuple[str, ...] = ()
+
+    @command
+    def visit(self) -> tuple[str, ...]:
+        self.releases += (os.environ["RAFTLOG_" + "RELEASE"],)
+        return self.releases
+"""
+
 
 class Pods:
     """The StatefulSet's pods in the namespace `shop`, with the certificates that the guide creates."""
 
     def __init__(self, sandbox: Sandbox) -> None:
         self._sandbox = sandbox
+        self.revision = "raftlog-1a"
+        """The hash of the pod template, with which the controller labels new pods."""
         steps = blocks("deployment#on-kubernetes", "sh")[0].replace("=default", f"={NAMESPACE}").splitlines()
         sandbox.run("", ["sh", "-ec", "\n".join(steps[:2])])
         for name in ("ca.pem", "raftlog.pem", "raftlog.key"):
@@ -47,6 +61,7 @@ class Pods:
             command = ["raftlog", *(_expand(word, env) for word in CONTAINER["args"])]
             self._sandbox.start(pod, [f"{pod}.{SERVICE}", SERVICE], command, env)
         for pod in pods:
+            wait_until(lambda pod=pod: self.has_started(pod), 120, what=f"{pod} has started", interval=0.5)
             wait_until(
                 lambda pod=pod: self.probe(pod, "readinessProbe"), 120, what=f"{pod} is ready", interval=0.5
             )
@@ -57,6 +72,10 @@ class Pods:
         hook = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
         assert self._sandbox.run(pod, hook, self._environment(pod)).stderr == ""
         assert self._sandbox.stop(pod, wipe=wipe) == 0
+
+    def has_started(self, pod: str) -> bool:
+        command = CONTAINER["startupProbe"]["exec"]["command"]
+        return self._sandbox.run(pod, command, self._environment(pod), check=False).returncode == 0
 
     def probe(self, pod: str, name: str) -> bool:
         assert self._sandbox.processes[pod].poll() is None, self._sandbox.log(pod)
@@ -74,6 +93,7 @@ class Pods:
 
     def _environment(self, pod: str) -> dict[str, str]:
         fields, env = {"metadata.name": pod, "metadata.namespace": NAMESPACE}, {}
+        fields["metadata.labels['controller-revision-hash']"] = self.revision
         for variable in CONTAINER["env"]:
             path = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath")
             env[variable["name"]] = fields[path] if path else _expand(variable["value"], env)
@@ -171,6 +191,28 @@ def test_pods_are_updated_and_lose_their_volumes(sandbox: Sandbox) -> None:
             pods.delete(number, wipe=wipe)
             pods.start([number])
     assert pods.raftlog("kv get greeting --machine store") == "hello"
+
+
+def test_a_new_pod_template_is_a_release(sandbox: Sandbox) -> None:
+    for number in range(3):
+        (sandbox.home(f"raftlog-{number}") / "visits.py").write_text(VISITS)
+    pods = Pods(sandbox)
+    pods.start(range(3))
+    pods.raftlog("machine add visits:Visits")
+    assert pods.raftlog("call visit --machine visits") == '["raftlog-1a"]'
+    pods.revision = "raftlog-2b"
+    for number in (2, 1, 0):
+        pods.delete(number)
+        pods.start([number])
+    assert json.loads(pods.raftlog("call visit --machine visits")) == ["raftlog-1a", "raftlog-2b"]
+
+
+def test_a_ready_pod_holds_up_an_update_while_the_next_pod_is_needed(sandbox: Sandbox) -> None:
+    pods = Pods(sandbox)
+    pods.start(range(3))
+    sandbox.stop("raftlog-0", kill=True)
+    wait_until(lambda: pods.probe("raftlog-2", "readinessProbe"), 120, interval=0.5)
+    assert not pods.has_started("raftlog-2")
 
 
 def test_pods_are_added_stopped_together_and_removed(sandbox: Sandbox) -> None:

@@ -82,6 +82,13 @@ def test_the_grace_period_covers_the_drain_and_signals_reach_the_node(
     assert "STOPSIGNAL SIGTERM" in DOCKERFILE
 
 
+def test_a_release_needs_no_approval_and_has_time_for_its_snapshot(node: tuple[str, dict[str, Any]]) -> None:
+    _, service = node
+    assert served(service)["accept_code"] == "results,"
+    assert service["environment"] == {"RAFTLOG_RELEASE": None}  # empty, unless the user sets it
+    assert seconds(service["stop_grace_period"]) >= 300
+
+
 def test_the_health_check_asks_the_node_whether_it_is_ready(node: tuple[str, dict[str, Any]]) -> None:
     _, service = node
     check = service["healthcheck"]
@@ -134,7 +141,7 @@ def test_the_compose_file_uses_only_features_of_the_oldest_supported_version() -
     assert set(COMPOSE) == {"x-raftlog", "x-node", "services", "volumes"}
     known = {
         "image", "build", "init", "restart", "stop_grace_period", "healthcheck", "command", "ports", "volumes",
-        "depends_on", "profiles", "entrypoint", "pull_policy",
+        "depends_on", "profiles", "entrypoint", "pull_policy", "environment",
     }  # fmt: skip
     for name, service in COMPOSE["services"].items():
         assert set(service) <= known, name
