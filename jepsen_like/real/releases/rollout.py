@@ -70,8 +70,9 @@ class Rollout:
     async def form(self) -> None:
         """Start the cluster with the first release."""
         flag = "--initial-cluster" if self._spare else "--cluster"
+        addresses = ",".join(host.address for host in self.hosts)
         for host in self.hosts:
-            host.configure(f"{flag}={','.join(each.address for each in self.hosts)}")
+            host.configure(f"{flag}={addresses}", f"--replicas=sharded={len(self.hosts)}")
         await self._restart(self.hosts, self._previous)
         await self._settle()
 
@@ -134,13 +135,19 @@ class Rollout:
             await self.until(f"{host.name} is ready", partial(self._why_not_ready, host))
 
     async def _move(self, old: NodeHost, new: NodeHost, release: Release) -> None:
-        """Replace the only node. The old node exits by itself some time after it was replaced."""
+        """Add a node on an empty host, and remove the only other node, whose shards then move."""
+
+        async def why_not_removed() -> str:
+            code, output = await self.raftlog("member", "remove", old.name, "--timeout=5", "--patience=5")
+            return output if code else ""
+
         await new.stop()
         new.wipe()
-        new.configure(f"--join={old.address}", f"--replace={old.name}")
+        new.configure(f"--join={old.address}", "--replicas=sharded=1")
         old.may_be_removed, new.may_be_removed = True, False
         self.hosts, self._spare = [new], old
         await self._restart([new], release)
+        await self.until(f"{old.name} is removed", why_not_removed)
         await old.stop()
 
     async def _settle(self, *, is_partial: bool = False) -> None:
@@ -210,16 +217,17 @@ class Rollout:
         statuses = await self._statuses()
         return [*filter(None, [cluster_problem(statuses)]), *cluster_warnings(statuses)]
 
-    async def raftlog(self, command: str) -> str:
-        """Run a command against the cluster, and return its output."""
+    async def raftlog(self, *words: str) -> tuple[int, str]:
+        """Run a command against the cluster, and return its exit code and output."""
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "raftlog", command, *(f"--node={host.address}" for host in self.hosts)),
+            *(sys.executable, "-m", "raftlog", *words, *(f"--node={host.address}" for host in self.hosts)),
             stdin=DEVNULL,
             stdout=PIPE,
             stderr=STDOUT,
             env=environment.inherited_variables(),
         )
-        return (await process.communicate())[0].decode(errors="replace")
+        output, _ = await process.communicate()
+        return await process.wait(), output.decode(errors="replace")
 
     # -- kills
 

@@ -114,11 +114,12 @@ class _Cluster:
             doing = f"{cluster}, last check"
             await self._finish()
         except Violation as violation:
+            _, status = await self._rollout.raftlog("status")
             logs = [
                 f"the log of {host.name} ends:\n{host.program.last_words()}"
                 for host in self._rollout.all_hosts
             ]
-            return "\n\n".join([f"{doing}\n{violation}", await self._rollout.raftlog("status"), *logs])
+            return "\n\n".join([f"{doing}\n{violation}", status, *logs])
         finally:
             await self._rollout.close()
             self._tally.update(f"calls {call.outcome}" for call in self._model.calls)
