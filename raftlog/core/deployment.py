@@ -18,6 +18,8 @@ MARK: Final = b"mark state"
 """The payload of a mark."""
 _LOGGED: Final = b"code:"
 """The prefix of a switch's or a record's payload. `NEW_HISTORY` may precede it."""
+RELEASE: Final = "the release"
+"""The item of an environment that holds the value of `--release`. It never belongs to a host."""
 
 Surroundings: TypeAlias = tuple[tuple[str, str], ...]
 """The names and versions of Python, and of the libraries, variables and data files that a class may use, sorted."""

@@ -60,6 +60,7 @@ class Notice(StrEnum):
 
     # Of a replica.
     CLASS_UNCHECKED = auto()
+    CLASS_UNPROTECTED = auto()
     COSTLY_CACHE = auto()
     DEPLOYMENT_WAITS = auto()
     HANDLERS_WAIT = auto()

@@ -35,6 +35,7 @@ from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.replica_reads import ReplicaReads
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
+from raftlog.node.code_protection import CodeProtection
 from raftlog.node.conditions import Reporter
 from raftlog.node.context import GroupContext
 from raftlog.node.core_logging import log_event
@@ -149,6 +150,7 @@ class Replica:
             self.apply_queue.table_watch,
             self.timer_schedule,
             self._misplaced_keys,
+            CodeProtection(self.applier),
         )
         """The components whose conditions operators see."""
         # The progress that the replica remembers between runs.

@@ -10,14 +10,17 @@ and keeps that class in `code-shards-<first group>` too. A node stores the sourc
 to its groups, and marks them as run once the class has passed its checks and is in force.
 """
 
+import errno
 import os
 import re
 import shutil
-from collections.abc import Iterable
+import sys
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from copy import copy
 from difflib import SequenceMatcher
 from importlib import import_module
+from importlib.machinery import ModuleSpec
 from itertools import chain
 from pathlib import Path
 from stat import S_IROTH, S_IXOTH
@@ -27,8 +30,18 @@ import msgspec
 from raftlog.core.deployment import Code
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
+from raftlog.machine.code.file_hashes import hash_of_file, resource_at
 from raftlog.machine.code.fingerprint import own_fingerprint
-from raftlog.machine.code.sources import Source, code_of, digest_of, pin_for_good, sources_of
+from raftlog.machine.code.sources import (
+    Form,
+    Source,
+    code_of,
+    declare_sources,
+    digest_of,
+    locate,
+    pin_for_good,
+    sources_of,
+)
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_file, write_in_steps
 from raftlog.util.stray_files import list_folder
@@ -50,13 +63,14 @@ _MAIN_GUARD = re.compile(
 )
 
 
-class StoredModule(msgspec.Struct, frozen=True):
+class StoredModule(msgspec.Struct, frozen=True, omit_defaults=True):
     """A module whose source is stored."""
 
     name: str
     file: str
     """The module's original path, which the module may need in order to find its data files."""
     is_package: bool
+    form: Form = Form.FILE
 
 
 class StoredClass(msgspec.Struct, frozen=True):
@@ -132,7 +146,7 @@ class SourceStore:
 
     def _has_run(self) -> bool:
         # Releases before 0.5.0 named the folder after the modules that were imported, which may be fewer.
-        for name in (self.name, own_fingerprint(self._machine)):
+        for name in filter(None, (self.name, own_fingerprint(self._machine))):
             index = _read_index(self._folder / name)
             if index is not None and index.offered:
                 if name == self.name and self._spec in index.have_run:
@@ -144,7 +158,7 @@ class SourceStore:
     def changes_since(self, stored_folder: Path) -> list[str]:
         """Return where each change since the stored class begins, such as `shop.py:12`. New modules are skipped."""
         locations = []
-        for source in self._sources:
+        for source in (each for each in self._sources if each.is_text):
             with suppress(OSError, ValueError):
                 old = (stored_folder / f"{source.name}.py").read_text(encoding="utf-8").splitlines()
                 matcher = SequenceMatcher(None, old, source.text.splitlines(), autojunk=False)
@@ -192,7 +206,7 @@ class SourceStore:
         index = StoredClass(
             self._machine.__module__,
             self._machine.__qualname__,
-            tuple(StoredModule(source.name, source.file, source.is_package) for source in self._sources),
+            tuple(StoredModule(each.name, each.file, each.is_package, each.form) for each in self._sources),
             have_run,
             tuple(dict.fromkeys((*(old.offered if old else ()), self._code))),
         )
@@ -257,7 +271,7 @@ def _read_sources(folder: Path, index: StoredClass) -> list[Source]:
     except (OSError, ValueError) as error:
         raise CodeUnusable(f"the sources in {folder} cannot be read: {error}") from error
     sources = [
-        Source(each.name, each.file, text, each.is_package)
+        Source(each.name, each.file, text, each.is_package, each.form)
         for each, text in zip(index.modules, texts, strict=True)
     ]
     if digest_of((source.name, source.text) for source in sources).hexdigest() != folder.name:
@@ -395,8 +409,16 @@ def can_load_again(machine: type[StateMachine]) -> bool:
     return _has_sources(machine) and "<" not in machine.__qualname__ and machine.__module__ != "__main__"
 
 
+def read_stored_class(folder: Path) -> StoredClass:
+    """Return the index of a folder of stored sources. Raises CodeUnusable."""
+    try:
+        return msgspec.json.decode((folder / _INDEX).read_bytes(), type=StoredClass)
+    except (OSError, ValueError) as error:
+        raise CodeUnusable(f"the sources in {folder} cannot be read: {error}") from error
+
+
 def load_stored_class(folder: Path, spec: str = "") -> type[StateMachine]:
-    """Import a stored class and return it. The process must not have imported the class's modules yet.
+    """Import a stored class and return it. The process must not have imported other versions of its modules.
 
     `spec` names the class as `module:Class`; by default it is the class that ran last. Modules that are not stored are
     imported from their installed location, and may have changed since.
@@ -404,25 +426,47 @@ def load_stored_class(folder: Path, spec: str = "") -> type[StateMachine]:
     Raises:
         CodeUnusable: the sources are missing or damaged, or the import fails.
     """
-    try:
-        index = msgspec.json.decode((folder / _INDEX).read_bytes(), type=StoredClass)
-    except (OSError, ValueError) as error:
-        raise CodeUnusable(f"the sources in {folder} cannot be read: {error}") from error
+    index = read_stored_class(folder)
     sources = _read_sources(folder, index)
     module, _, path = (spec or f"{index.module}:{index.path}").partition(":")
-    pin_for_good(
+    sources = [
         msgspec.structs.replace(source, name=_SCRIPT) if source.name == "__main__" else source
-        for source in sources
-    )
+        for source in _relocated(sources)
+    ]
+    for source in sources:
+        if source.form is Form.EXTENSION and hash_of_file(Path(source.file)) != source.text.strip():
+            raise CodeUnusable(f"the compiled module {source.name} has been replaced, and is not stored")
+    is_imported = module != "__main__" and module in sys.modules
+    pin_for_good(sources)
     try:
         with importing_machine():
             loaded: object = import_module(_SCRIPT if module == "__main__" else module)
         for name in path.split("."):
             loaded = getattr(loaded, name)
     except (Exception, SystemExit) as error:
+        is_port_taken = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
         raise CodeUnusable(
             f"the class before the change cannot be imported any more: {type(error).__name__}: {error}"
+            + " (its import opens a port, which the node holds: open the port in a function instead)"
+            * is_port_taken
         ) from error
     if not (isinstance(loaded, type) and issubclass(loaded, StateMachine)):
         raise CodeUnusable(f"{module}:{path} is no longer the class of a state machine")
+    if not is_imported:
+        declare_sources(loaded, sources)
     return loaded
+
+
+def _relocated(sources: Iterable[Source]) -> Iterator[Source]:
+    """Move the modules of a deleted environment to where their package is now, so that they find its data files."""
+    specs: dict[str, ModuleSpec | None] = {}
+    for source in sources:
+        top, *inner = source.name.split(".")
+        spec = None if top == "__main__" or resource_at(source.file).is_file() else locate(top, specs)
+        file = source.file
+        if spec is not None and spec.submodule_search_locations and (inner or source.is_package):
+            folders = inner if source.is_package else inner[:-1]
+            file = os.path.join(next(iter(spec.submodule_search_locations)), *folders, os.path.basename(file))
+        elif spec is not None and spec.has_location and not inner:
+            file = str(spec.origin)
+        yield msgspec.structs.replace(source, file=file)

@@ -1,6 +1,8 @@
 """Identifies the code of a user's class, and what that code depends on.
 
 - `sources`, `fingerprint`: the modules of a class, and their hash.
+- `bytecode`: stands for the source of a module that has none.
+- `protection`: finds what the identity of a class does not cover.
 - `dependencies`: the libraries, variables and files that a class uses.
 - `installed`: the libraries, with their requirements.
 - `data_files`, `path_expressions`: the files that a class reads.

@@ -8,6 +8,7 @@ import csv
 import hashlib
 import os
 import re
+import sys
 from base64 import urlsafe_b64encode
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -74,7 +75,10 @@ class _Search:
             for module in accumulate(name.split("."), "{}.{}".format):
                 if module in self._own:
                     continue
-                if module == "__main__" or is_foreign(module) or not (spec := locate(module, self._specs)):
+                # An installed module with a standard name is a backport, which comes and goes with Python.
+                if module == "__main__" or module in sys.stdlib_module_names or is_foreign(module):
+                    break
+                if not (spec := locate(module, self._specs)):
                     break
                 if spec.origin is not None:
                     self._add_module(module, spec)

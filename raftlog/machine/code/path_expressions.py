@@ -59,7 +59,7 @@ class PathExpressions:
         self._functions = defaultdict[str, list[Scope]](list)
         self._known: _Known = {}
         self._steps_left = 0
-        for source in sources:
+        for source in (each for each in sources if each.is_text):
             with suppress(SyntaxError, ValueError, RecursionError):
                 self._collect(parse_source(source.text), Scope(source))
         for node, scope in self.nodes:

@@ -3,6 +3,9 @@
 The search follows the import statements in the files, also inside functions, and ignores which modules the process
 happens to have imported. While `pinned_imports` is active, imports get the text that was read here, so that editing a
 file changes nothing in a running node.
+
+A module is the user's because of where it is loaded from, whatever its name. It counts with what its loader has: the
+source, or else the bytecode, or else the bytes of its file.
 """
 
 import ast
@@ -12,24 +15,32 @@ import sys
 import sysconfig
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from enum import StrEnum, auto
 from functools import cached_property
 from importlib import import_module
 from importlib.abc import MetaPathFinder
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
+from importlib.resources.abc import Traversable, TraversableResources
 from importlib.util import decode_source, find_spec, resolve_name, spec_from_file_location
 from pathlib import Path
 from types import CodeType, ModuleType
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import msgspec
 import xxhash
 
+import raftlog
 from raftlog import __version__
 from raftlog.core.deployment import Code
+from raftlog.machine.code import bytecode
+from raftlog.machine.code.file_hashes import READ_ERRORS, files_below, hash_of_file, resource_at
 from raftlog.util.syntax_trees import parse_source
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
+UNIDENTIFIED = "unidentified"
+"""The `Code.id` of a user's class of which no module can be read."""
 INSTALLED = tuple({sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")})
 _INSTALLED_FOLDERS = {"site-packages", "dist-packages"}
 _STANDARD_FOLDERS = (
@@ -43,6 +54,18 @@ _DOTTED_NAME = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*")
 _BLOCKS = "body", "orelse", "finalbody", "handlers", "cases"
 
 
+class Form(StrEnum):
+    """What the text of a `Source` is. The values are stored."""
+
+    FILE = auto()
+    """The content of a `.py` file."""
+    ZIPPED = auto()
+    """The content of a `.py` file within a zip file."""
+    BYTECODE = auto()
+    EXTENSION = auto()
+    """Only the hash of an extension module's file."""
+
+
 class Source(msgspec.Struct, frozen=True, dict=True):
     """The text of one module, as it was when a process first read the file."""
 
@@ -50,22 +73,45 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     file: str
     text: str
     is_package: bool
+    form: Form = Form.FILE
+
+    @property
+    def is_text(self) -> bool:
+        """Whether `text` is Python source."""
+        return self.form in (Form.FILE, Form.ZIPPED)
+
+    def compile(self) -> CodeType:
+        """Return the module's code. Raises SyntaxError or ImportError."""
+        if self.is_text:
+            return compile(self.text, self.file, "exec", dont_inherit=True)
+        return bytecode.decode_bytecode(self.text, self.file)
 
     @cached_property
     def _outline(self) -> tuple[list[str], str]:
         """The names that the module may import, and its definitions without their constants."""
-        try:
-            tree = parse_source(self.text)
-        except (SyntaxError, ValueError, RecursionError):  # the import reports that, if it ever happens
-            return [], self.text
         package = self.name if self.is_package else self.name.rpartition(".")[0]
         if self.name == "__main__":
             package = getattr(sys.modules["__main__"], "__package__", None) or ""
-        names = list(imported_names(tree.body, package))
+        texts: Iterable[object]
+        try:
+            if self.is_text:
+                tree = parse_source(self.text)
+                names = list(imported_names(tree.body, package))
+                definitions = "\n".join(_definitions(tree.body, self.text.split("\n")))
+                texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
+            else:
+                names = list(bytecode.imports_in(code := self.compile(), package))
+                definitions, texts = bytecode.definitions_in(code), bytecode.words_in(code)
+        except (
+            SyntaxError,
+            ValueError,
+            RecursionError,
+            ImportError,
+        ):  # the import reports that, if it happens
+            return [], self.text
         if self.imports_dynamically:
-            texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
             names += [found[0] for text in texts if type(text) is str and (found := _DOTTED_NAME.match(text))]
-        return names, "\n".join(_definitions(tree.body, self.text.split("\n")))
+        return names, definitions
 
     @property
     def imports(self) -> list[str]:
@@ -79,26 +125,67 @@ class Source(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def imports_dynamically(self) -> bool:
-        return _DYNAMIC_IMPORT.search(self.text) is not None
+        text = self.text
+        if self.form is Form.BYTECODE:
+            with suppress(ImportError):
+                text = " ".join(bytecode.words_in(self.compile()))
+        return _DYNAMIC_IMPORT.search(text) is not None
 
 
 class Sources:
     """The user's modules of one class, sorted by name. A ready-made class has none."""
 
-    def __init__(self, spec: str, modules: Sequence[Source], defining: Iterable[str]) -> None:
-        """`defining` names the modules that define the class and its bases."""
-        self.modules = modules
-        self.code = Code(spec)
-        if spec.partition(":")[0].partition(".")[0] in BUNDLED:
-            return
-        whole = set(defining) - {"__main__"}  # a script also holds the settings of its node
-        logic = ((each.name, each.text if each.name in whole else each.definitions) for each in modules)
-        self.code = Code(
-            spec,
-            digest_of((each.name, each.text) for each in modules).hexdigest(),
-            digest_of([(spec, ""), *(pair for pair in logic if pair[1])]).intdigest(),
-            tuple((each.name, xxhash.xxh32_intdigest(_encode(each.text))) for each in modules),
+    def __init__(self, machine: type, modules: Sequence[Source] | None = None) -> None:
+        """Find the modules of a class, unless they are given."""
+        spec = f"{machine.__module__}:{machine.__qualname__}"
+        self.is_ready_made = machine.__module__.partition(".")[0] in BUNDLED and is_foreign(
+            machine.__module__
         )
+        self.modules: Sequence[Source] = ()
+        self.code = Code(spec)
+        if self.is_ready_made:
+            return
+        defining = [base.__module__ for base in machine.__mro__ if not is_foreign(base.__module__)]
+        self.modules = find_sources(defining) if modules is None else modules
+        self.code = _identify(spec, self.modules, defining)
+        if not self.modules:
+            self.code = msgspec.structs.replace(self.code, id=UNIDENTIFIED)
+        if (former := _former_code(spec, self.modules, defining)) != self.code:
+            self.code = msgspec.structs.replace(self.code, former=former)
+
+
+def _identify(spec: str, modules: Sequence[Source], defining: Iterable[str]) -> Code:
+    """Return the identity of a class. `defining` names the modules that define the class and its bases."""
+    whole = set(defining) - {"__main__"}  # a script also holds the settings of its node
+    logic = ((each.name, each.text if each.name in whole else each.definitions) for each in modules)
+    return Code(
+        spec,
+        digest_of((each.name, each.text) for each in modules).hexdigest(),
+        digest_of([(spec, ""), *(pair for pair in logic if pair[1])]).intdigest(),
+        tuple((each.name, xxhash.xxh32_intdigest(_encode(each.text))) for each in modules),
+    )
+
+
+def _former_code(spec: str, modules: Sequence[Source], defining: Sequence[str]) -> Code:
+    """Return the identity that release 0.5.0 computes. It read only `.py` files, and skipped modules by name."""
+    module = spec.partition(":")[0]
+    if module.partition(".")[0] in BUNDLED:
+        return Code(spec)
+    visible = [each for each in modules if each.form is Form.FILE and not _has_foreign_name(each.name)]
+    if len(visible) == len(modules) and not _has_foreign_name(module):
+        return _identify(spec, modules, defining)
+    unseen = {each.name: each for each in visible}
+    waiting = [] if _has_foreign_name(module) else list(defining)
+    seen = set[str]()
+    while waiting:
+        if (name := waiting.pop()) and name not in seen:
+            seen.add(name)
+            waiting.append(name.rpartition(".")[0])
+            if (source := unseen.pop(name, None)) is not None:
+                waiting += source.imports
+                if source.imports_dynamically:
+                    waiting += [each for each in unseen if each.partition(".")[0] == name.partition(".")[0]]
+    return _identify(spec, [each for each in visible if each.name in seen], defining)
 
 
 _of_class = WeakKeyDictionary[type, Sources]()
@@ -109,11 +196,13 @@ _imported: dict[str, tuple[object, Source | None]] = {}
 def sources_of(machine: type) -> Sources:
     """Return the sources of a class. The result never changes for that class."""
     if (known := _of_class.get(machine)) is None:
-        spec = f"{machine.__module__}:{machine.__qualname__}"
-        defining = [base.__module__ for base in machine.__mro__ if not is_foreign(base.__module__)]
-        modules = [] if is_foreign(machine.__module__) else find_sources(defining)
-        known = _of_class[machine] = Sources(spec, modules, defining)
+        known = _of_class[machine] = Sources(machine)
     return known
+
+
+def declare_sources(machine: type, modules: Sequence[Source]) -> None:
+    """Note the stored modules from which a class was loaded. A search would find those of the present release."""
+    _of_class[machine] = Sources(machine, modules)
 
 
 def code_of(machine: type) -> Code:
@@ -155,7 +244,10 @@ def find_sources(roots: Sequence[str]) -> list[Source]:
         waiting += filter(None, [name.rpartition(".")[0]])
         if top not in packages and not _is_in_project(locate(top, specs)):
             continue
-        if (source := _source_of(name, specs)) is None:
+        source = _source_of(name, specs)
+        if source is None or (
+            source.form is Form.EXTENSION and name not in roots
+        ):  # that counts as a library
             continue
         found[name] = source
         waiting += source.imports
@@ -179,9 +271,36 @@ def _source_of(name: str, specs: dict[str, ModuleSpec | None]) -> Source | None:
 
 
 def is_foreign(name: str) -> bool:
-    """Return whether a module belongs to Python or to raftlog."""
+    """Return whether a module belongs to Python or to raftlog, and does not merely have such a name."""
+    top = name.partition(".")[0]
+    if not _has_foreign_name(name):
+        return False
+    if top == "raftlog" or top in sys.builtin_module_names:
+        return True
+    if top not in BUNDLED:
+        # The path hooks are enough, and other finders may import something, as that of setuptools for `distutils`.
+        spec = locate(top, {}) if top in sys.modules or top in _pinned else PathFinder.find_spec(top)
+        file = (spec and spec.origin) or "frozen"
+        return (
+            file in ("frozen", "built-in") or is_part_of_python(file) or _is_beside(file, top, ast.__file__)
+        )
+    # A user's package may extend its path with that of the bundled package, so each module counts separately.
+    while name and not ((spec := locate(name, {})) and spec.origin):
+        name = name.rpartition(".")[0]
+    if not name or spec is None:
+        return True
+    folder = Path(str(spec.origin)).parents[name.count(".") + (spec.submodule_search_locations is not None)]
+    return folder == Path(raftlog.__file__).parents[1] or (folder / "raftlog" / "__init__.py").exists()
+
+
+def _has_foreign_name(name: str) -> bool:
     top = name.partition(".")[0]
     return top in BUNDLED or (top in sys.stdlib_module_names and top != "__main__")
+
+
+def _is_beside(file: str, top: str, module_file: str) -> bool:
+    """Return whether a top-level module lies in the folder of another module, as in a frozen application."""
+    return file.startswith(os.path.join(os.path.dirname(module_file), top))
 
 
 def is_part_of_python(file: str) -> bool:
@@ -206,9 +325,11 @@ def locate(name: str, known: dict[str, ModuleSpec | None]) -> ModuleSpec | None:
         with suppress(ImportError, ValueError, KeyError, AttributeError):
             if file := attributes.get("__file__"):
                 folders = attributes.get("__path__")
-                known[name] = spec = ModuleSpec(name, None, origin=file)
+                known[name] = spec = ModuleSpec(name, attributes.get("__loader__"), origin=file)
                 spec.submodule_search_locations = None if folders is None else list(folders)
-            elif not parent:
+            elif name in _pinned:
+                known[name] = spec_for(_pinned[name], name)
+            elif not parent or attributes.get("__spec__"):
                 known[name] = find_spec(name)
             elif (outer := locate(parent, known)) and (folders := outer.submodule_search_locations):
                 known[name] = _find_in(name, list(folders))
@@ -225,22 +346,37 @@ def _find_in(name: str, folders: Sequence[str]) -> ModuleSpec | None:
 
 
 def _read(name: str, spec: ModuleSpec | None) -> Source | None:
-    if spec is None or not (spec.origin or "").endswith(".py"):
+    """Return the best that a module's loader has: the source, the bytecode, or the hash of the file."""
+    if spec is None or spec.origin is None:
         return None
-    file = str(spec.origin)
-    try:
-        text = decode_source(Path(file).read_bytes())
-    except (OSError, SyntaxError, ValueError):
-        return None
-    text += "\n" * (text[-1:] not in ("", "\n"))  # as `inspect.getsource` does, which earlier releases hashed
-    return Source(name, file, text, is_package=spec.submodule_search_locations is not None)
+    file, is_package = str(spec.origin), spec.submodule_search_locations is not None
+    if file.endswith(".pyc") and not os.path.exists(file) and resource_at(file[:-1]).is_file():
+        file = file[:-1]  # in a zip file, bytecode is preferred to the source beside it
+    if file.endswith(".py"):
+        with suppress(*READ_ERRORS, SyntaxError):
+            text = decode_source((resource := resource_at(file)).read_bytes())
+            text += "\n" * (text[-1:] not in ("", "\n"))  # as `inspect.getsource` does, which 0.4.0 hashed
+            return Source(
+                name, file, text, is_package, Form.FILE if isinstance(resource, Path) else Form.ZIPPED
+            )
+    if file.endswith(tuple(EXTENSION_SUFFIXES)):
+        return Source(name, file, f"{hash_of_file(Path(file))}\n", is_package, Form.EXTENSION)
+    loader: Any = spec.loader
+    with suppress(Exception):  # a loader may be the user's, and need not have this method
+        if (code := loader.get_code(getattr(loader, "name", name))) is not None:
+            return Source(name, file, bytecode.encode_bytecode(code), is_package, Form.BYTECODE)
+    return None
 
 
 def _modules_below(package: str, spec: ModuleSpec | None) -> Iterator[str]:
     for folder in (spec and spec.submodule_search_locations) or ():
-        for file in Path(folder).rglob("*.py"):
-            parts = file.relative_to(folder).with_suffix("").parts
-            if not any("." in part or part in _INSTALLED_FOLDERS for part in parts):
+        if isinstance(resource := resource_at(folder), Path):
+            files = [file.relative_to(folder) for file in resource.rglob("*.py*")]
+        else:
+            files = [Path(name) for name, _ in files_below(resource)]
+        for file in files:
+            parts = file.with_suffix("").parts
+            if file.suffix in (".py", ".pyc") and not any("." in p or p in _INSTALLED_FOLDERS for p in parts):
                 yield ".".join((package, *parts)).removesuffix(".__init__")
 
 
@@ -314,13 +450,19 @@ def _begin_pinning(sources: Iterable[Source]) -> None:
 def pin(sources: Iterable[Source]) -> None:
     """Add modules to the active `pinned_imports`."""
     for source in sources if _pin_count else ():
-        if source.name not in sys.modules:
+        if source.name not in sys.modules and source.form is not Form.EXTENSION:
             _pinned.setdefault(source.name, source)
 
 
 def pin_for_good(sources: Iterable[Source]) -> None:
     """Import these modules from their texts for the rest of the process."""
     _begin_pinning(sources)
+
+
+def unpin(names: Iterable[str]) -> None:
+    """Import these modules from their files again."""
+    for name in names:
+        _pinned.pop(name, None)
 
 
 def pinned_sources(machine: type) -> tuple[Source, ...]:
@@ -366,17 +508,33 @@ class _PinnedLoader(SourceFileLoader):
     def __init__(self, name: str, source: Source) -> None:
         super().__init__(name, source.file)
         self.source = source
-        self.pinned_text = source.text
+        self.pinned_text = source.text if source.is_text else ""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         _pinned.pop(self.source.name, None)  # a program that imports it again asks for the file
 
-    def get_source(self, fullname: str) -> str:
-        return self.source.text
+    def get_source(self, fullname: str) -> str | None:
+        return self.source.text if self.source.is_text else None
 
     def get_code(self, fullname: str) -> CodeType:
-        return compile(self.source.text, self.source.file, "exec", dont_inherit=True)
+        return self.source.compile()
+
+    def get_data(self, path: str) -> bytes:
+        return resource_at(path).read_bytes()
+
+    def get_resource_reader(self, name: str | None = None) -> Any:
+        if isinstance(folder := resource_at(os.path.dirname(self.source.file)), Path):
+            return super().get_resource_reader(name)
+        return _ZippedResources(folder)
+
+
+class _ZippedResources(TraversableResources):
+    def __init__(self, folder: Traversable) -> None:
+        self._folder = folder
+
+    def files(self) -> Traversable:
+        return self._folder
 
 
 _finder = _PinnedFinder()

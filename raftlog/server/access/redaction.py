@@ -24,7 +24,7 @@ _WITHOUT_DATA: Final = frozenset((
     Notice.ADDRESS_DIFFERS, Notice.CERTIFICATE_EXPIRING, Notice.CLASS_UNCHECKED, Notice.CONNECTION_LIMIT,
     Notice.FAILPOINTS_ARMED, Notice.FOLLOWER_DISK_FULL, Notice.HANDLERS_WAIT, Notice.INTERNAL_ERRORS, Notice.JOINING,
     Notice.LARGE_ATTRIBUTE, Notice.LAYOUT_DIFFERS, Notice.REMOVED, Notice.SPLIT_TRIAL, Notice.STARTING,
-    Notice.SUBSCRIBER_LIMIT, Notice.TIMER_FAILED, Notice.COSTLY_CACHE,
+    Notice.SUBSCRIBER_LIMIT, Notice.TIMER_FAILED, Notice.COSTLY_CACHE, Notice.CLASS_UNPROTECTED,
 ))  # fmt: skip
 """The conditions whose sentences have only names, figures and errors of the node itself."""
 

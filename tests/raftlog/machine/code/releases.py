@@ -39,7 +39,8 @@ def running_in(home: Path) -> Iterator[None]:
     finally:
         for name in sys.modules.keys() - modules.keys():
             module = sys.modules[name]
-            if not (file := getattr(module, "__file__", None)) or file.startswith(str(home.parent)):
+            file = getattr(module, "__file__", None)
+            if not file or file.startswith(str(home.parent)):
                 if name.partition(".")[0] not in modules:
                     del sys.modules[name]
         sys.modules.update(modules)

@@ -1,0 +1,63 @@
+"""Represents a module that has no source by its bytecode, as a text that is equal wherever the module was compiled."""
+
+import dis
+import marshal
+from base64 import decodebytes, encodebytes
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib.util import MAGIC_NUMBER, resolve_name
+from types import CodeType
+
+_HEADER = f"# bytecode {MAGIC_NUMBER.hex()}\n"
+_WITHOUT_REFERENCES = 2
+"""The last version of `marshal` whose output does not depend on reference counts."""
+
+
+def encode_bytecode(code: CodeType) -> str:
+    """Return the text of a module's or a function's code, without the path at which it was compiled."""
+    return _HEADER + encodebytes(marshal.dumps(_with_file(code, ""), _WITHOUT_REFERENCES)).decode()
+
+
+def decode_bytecode(text: str, file: str) -> CodeType:
+    """Return the code in a text of `encode_bytecode`. Raises ImportError if another Python has compiled the code."""
+    if not text.startswith(_HEADER):
+        raise ImportError(f"{file} has no source, and was compiled for another version of Python")
+    content = decodebytes(text.removeprefix(_HEADER).encode())
+    return _with_file(marshal.loads(content), file)  # noqa: S302 - as trusted as any stored source
+
+
+def definitions_in(module: CodeType) -> str:
+    """Return the text of a module's functions and classes, without the values that are assigned outside of them."""
+    return "".join(encode_bytecode(each) for each in module.co_consts if isinstance(each, CodeType))
+
+
+def imports_in(module: CodeType, package: str) -> Iterator[str]:
+    """Yield the absolute names that a module may import, also inside functions."""
+    for code in _nested(module):
+        steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+        for level, names, step in zip(steps, steps[1:], steps[2:], strict=False):
+            if step.opname == "IMPORT_NAME":
+                with suppress(ImportError):
+                    origin = resolve_name("." * level.argval + step.argval, package)
+                    yield from (origin, *(f"{origin}.{name}" for name in names.argval or ()))
+
+
+def words_in(module: CodeType) -> list[str]:
+    """Return the global names, the attributes and the strings in a module."""
+    return [
+        word for code in _nested(module) for word in (*code.co_names, *code.co_consts) if type(word) is str
+    ]
+
+
+def _nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for each in code.co_consts:
+        if isinstance(each, CodeType):
+            yield from _nested(each)
+
+
+def _with_file(code: CodeType, file: str) -> CodeType:
+    constants = tuple(
+        _with_file(each, file) if isinstance(each, CodeType) else each for each in code.co_consts
+    )
+    return code.replace(co_filename=file, co_consts=constants)
