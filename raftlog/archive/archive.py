@@ -427,6 +427,7 @@ class Archive:
             scratch=self._scratch,
             classes=self._given_classes if follows_code else (),
             old_codes=self._classes.old_codes if follows_code else lambda info: None,
+            scope=self._classes.replaying,
         )
 
     def _choose(

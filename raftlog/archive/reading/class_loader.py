@@ -1,9 +1,11 @@
 """`ClassLoader`: finds the state machine classes and the sources with which archived entries are replayed."""
 
+import sys
 import tempfile
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import ModuleType
 
 import msgspec
 
@@ -14,10 +16,17 @@ from raftlog.archive.files.format import CODE, SnapshotInfo
 from raftlog.core.deployment import Code
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.applying.isolation import importing_apart
+from raftlog.machine.code.sources import Source, pin, sources_of, unpin
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.upgrade.log_replay import OldCodes
-from raftlog.upgrade.source_store import FOLDER, CodeUnusable, find_stored_code, load_stored_class
+from raftlog.upgrade.source_store import (
+    FOLDER,
+    CodeUnusable,
+    find_stored_code,
+    load_stored_class,
+    read_stored_class,
+)
 
 ARCHIVED_CODE_HINT = "--archived-code runs the sources that the archive has of that time"
 
@@ -38,6 +47,38 @@ class ClassLoader:
         self._archived = archived
         self._loaded: dict[str, type[StateMachine]] = {}
         self._old_codes = OldCodes(self._extract) if archived else None
+        self._from_archive: list[type[StateMachine]] = []
+        """The classes that this process has imported from archived sources."""
+        self._set_aside: dict[str, ModuleType] = {}
+        """The modules of those classes, while no replay runs."""
+        self._replays = 0
+
+    @contextmanager
+    def replaying(self) -> Iterator[None]:
+        """Mark a replay. After the last one ends, the program's imports get its own modules, and not archived ones."""
+        self._replays += 1
+        try:
+            yield
+        finally:
+            self._replays -= 1
+            if not self._replays and not self._set_aside:
+                names = {source.name for source in self._archived_sources}
+                unpin(names)
+                self._set_aside = {name: sys.modules.pop(name) for name in names & sys.modules.keys()}
+
+    @property
+    def _archived_sources(self) -> list[Source]:
+        return [source for each in self._from_archive for source in sources_of(each).modules]
+
+    def _bring_back(self) -> None:
+        """Make the archived modules importable again, unless the program has imported its own meanwhile."""
+        modules, self._set_aside = self._set_aside, {}
+        sources = self._archived_sources
+        if modules and any(source.name in sys.modules for source in sources):
+            self._loaded, self._from_archive = {}, []
+        elif modules:
+            sys.modules.update(modules)
+            pin(sources)
 
     def old_codes(self, info: SnapshotInfo) -> OldCodes | None:
         """Return the helpers for archived sources, unless those must not run or a provided class replaces them."""
@@ -52,6 +93,7 @@ class ClassLoader:
         """
         if info.machine in self._provided:
             return self._provided[info.machine]
+        self._bring_back()
         if info.spec not in self._loaded:
             self._loaded[info.spec] = self._load(info, later_code)
         if (machine_class := self._loaded[info.spec]).name != info.machine:
@@ -70,8 +112,18 @@ class ClassLoader:
                     None if code is None or not code.id else self._extract(META_GROUP, code, Path(scratch))
                 )
                 folder, spec = found or (write_sources(self._files, info.sources, Path(scratch)), info.spec)
-                with importing_apart(spec.partition(":")[0]):
-                    return load_stored_class(folder, spec)
+                archived = {source.name for source in self._archived_sources}
+                stored = (
+                    {module.name for module in read_stored_class(folder).modules} - archived - {"__main__"}
+                )
+                # Archived modules must not mix with those of the program. A helper then runs the archived code.
+                if not stored.isdisjoint(sys.modules):
+                    return load_further_machine(spec)
+                is_new = (module := spec.partition(":")[0]) not in archived
+                with importing_apart(module):
+                    machine_class = load_stored_class(folder, spec)
+                self._from_archive += [machine_class] * is_new
+                return machine_class
         except (BadMachine, CodeUnusable) as error:
             hint = f"; {ARCHIVED_CODE_HINT}" if info.sources and not self._archived else ""
             raise ReplayFailed(

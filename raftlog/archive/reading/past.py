@@ -3,7 +3,7 @@
 import gc
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -84,11 +84,12 @@ class Past(Generic[M]):
         scratch: Path | None = None,
         classes: Sequence[type[StateMachine]] = (),
         old_codes: Callable[[SnapshotInfo], OldCodes | None] = lambda info: None,
+        scope: Callable[[], AbstractContextManager[None]] = nullcontext,
     ) -> None:
         """Store the settings; nothing is read before the `with` block.
 
         The state machine's temporary files go under `scratch`. The entries of other code run under one of `classes`,
-        or in the helpers that `old_codes` returns.
+        or in the helpers that `old_codes` returns. `scope` encloses the `with` block.
         """
         self.history = history
         self._checked = checked
@@ -98,6 +99,7 @@ class Past(Generic[M]):
         self._scratch = scratch
         self._classes = classes
         self._old_codes = old_codes
+        self._scope = scope
         self._cleanup = ExitStack()
         self._open_entry: Entry | None = None
         """The entry that is partly applied, or None between entries."""
@@ -116,6 +118,7 @@ class Past(Generic[M]):
         self._folder = self._cleanup.enter_context(
             tempfile.TemporaryDirectory(prefix="raftlog-", dir=self._scratch, ignore_cleanup_errors=True)
         )
+        self._cleanup.enter_context(self._scope())
         try:
             self._restore_nearest()
             self._begin_under_first_code()

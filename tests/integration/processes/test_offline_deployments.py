@@ -159,6 +159,32 @@ def test_earlier_commands_run_under_their_archived_code_or_fail_the_check(histor
     assert [json.loads(line)["answer"] for line in done.stdout.splitlines()] == TOTALS, done
 
 
+READS_THE_PAST = """
+import inspect, sys
+from raftlog import Archive
+
+def read():
+    with archive.at(f"before {sys.argv[2]}") as past:
+        return past.state
+
+archive = Archive(sys.argv[1], archived_code=True)
+first, second = read(), read()
+import points
+third = read()
+print(type(first) is type(second), first.total, third.total, "* 100" in inspect.getsource(points))
+print(points.Points().add(1), sys.modules["points"] is points)
+"""
+
+
+def test_archived_code_does_not_replace_the_module_of_the_program(history) -> None:
+    done = run_program(
+        [sys.executable, "-c", READS_THE_PAST, str(history / "archive"), command_ids(history)[3]],
+        env={**os.environ, **environment(history / "rate-100")},
+        timeout=4 * TIMEOUT,
+    )
+    assert done.stdout.split() == ["True", "13", "13", "True", "100", "True"], done
+
+
 def test_a_command_from_before_the_deployments_is_undone_under_each_code(history, tmp_path) -> None:
     undo = "--without", command_ids(history)[1], "--archived-code"
     done = run(history / "rate-100", "restore", history / "archive", *undo, "--to", tmp_path / "b")
