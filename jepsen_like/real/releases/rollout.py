@@ -25,7 +25,7 @@ from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses
 _POLL_SECONDS = 0.2
 _POLLS_PER_STATUS = 5
 _GO_BACK = re.compile(r"start (.+?) with the previous release", re.IGNORECASE)
-_DROPPED = re.compile(r"dropped.*`raftlog accept`")
+_DROPPED = re.compile(r"the new code drops .*`raftlog accept`")
 
 
 class _GoBack(Exception):
