@@ -57,7 +57,8 @@ _QUICK_POLL_SECONDS = 0.01
 _STATUS_SECONDS = 1.0
 _START_SECONDS = 60.0
 """How long a starting node may show no progress before the start counts as failed."""
-_STOP_SECONDS = 10.0
+_STOP_SECONDS = 60.0
+"""How long a node may take to stop, which includes the snapshot of a user's class."""
 _CHANGE_SECONDS = 60.0
 _RESIZE_SECONDS = 3600.0
 """The timeout for resizing a cluster. Old nodes may have gigabytes to read, and new nodes gigabytes to fetch."""
