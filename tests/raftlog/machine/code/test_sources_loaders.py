@@ -127,7 +127,8 @@ def test_an_ordinary_class_keeps_its_identity(tmp_path):
 @pytest.mark.parametrize("folder", ["site-packages", "app.zip"])
 def test_a_deleted_environment_uses_the_data_of_its_successor(tmp_path, folder):
     reading = "from importlib import resources\nimport pkgutil\n"
-XX
+    reading += "FEE = int(resources.files('shop').joinpath('fee').read_text())\n"
+    reading += "FEE += int(pkgutil.get_data('shop', 'fee'))\n"
     files = {"__init__.py": "", "fee": "3", "machine.py": MACHINE.replace("FEES", ".fees")}
     for host, fee in ("old", "FEE"), ("new", "0"):
         files["fees.py"] = f"{reading}def fee():\n    return {fee}\n"
