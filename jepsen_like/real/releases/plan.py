@@ -11,12 +11,13 @@ T = TypeVar("T")
 
 Change = Literal["code", "library", "data", "setting", "field", "client"]
 Method = Literal["rolling", "at-once", "canary", "empty-hosts"]
-Moment = Literal["stop", "start"]
+Moment = Literal["stop", "start", "crossing"]
+"""`crossing` is when a started node is ready to switch, after which the state crosses to the new code at once."""
 Tariff = tuple[int, int, int, int]
 """The code, library, data file and setting that a command ran with."""
 
-_MAX_DELAYS: dict[Moment, tuple[float, ...]] = {"stop": (0.02, 0.3), "start": (2.0, 5.0)}
-"""A stop takes a fraction of a second, and the state crosses to new code a few seconds after a start."""
+_MAX_DELAYS: dict[Moment, tuple[float, ...]] = {"stop": (0.02, 0.3), "start": (4.0,), "crossing": (0.05, 0.5)}
+"""A stop and a crossing take a fraction of a second, and a start takes a few seconds."""
 
 
 class Release(msgspec.Struct, frozen=True, kw_only=True):
@@ -48,13 +49,13 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Kill(msgspec.Struct, frozen=True, kw_only=True):
-    """A SIGKILL, `delay` seconds after the operator stops or starts nodes for the time number `ordinal`, from 0."""
+    """A SIGKILL, `delay` seconds after a moment of the rollout's restart number `ordinal`, counted from 0."""
 
     moment: Moment
     ordinal: int
     delay: float
     victims: tuple[int, ...]
-    """Positions in the list of hosts. Without any, the nodes that the operator stops or starts are killed."""
+    """Positions in the list of hosts. Without any, the nodes of that restart are killed."""
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):

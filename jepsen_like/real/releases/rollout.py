@@ -1,6 +1,7 @@
 """The operator of a rehearsal, who deploys as the manual says, and otherwise only does what `raftlog status` says."""
 
 import asyncio
+import os
 import re
 import sys
 import time
@@ -24,6 +25,8 @@ from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses
 
 _POLL_SECONDS = 0.2
 _POLLS_PER_STATUS = 5
+_LOG_POLL_SECONDS = 0.01
+_PREPARED = re.compile(rb"its new code can take over the state|event=serving")
 _GO_BACK = re.compile(r"start (.+?) with the previous release", re.IGNORECASE)
 _DROPPED = re.compile(r"the new code drops .*`raftlog accept`")
 
@@ -131,6 +134,7 @@ class Rollout:
             host.install(release)
             await host.start()
         self._reach("start", hosts)
+        self._reach("crossing", hosts)
         for host in hosts:
             await self.until(f"{host.name} is ready", partial(self._why_not_ready, host))
 
@@ -232,13 +236,20 @@ class Rollout:
     # -- kills
 
     def _reach(self, moment: Moment, hosts: Sequence[NodeHost]) -> None:
-        """Schedule the kills that follow this stop or start."""
+        """Schedule the kills that follow this moment of a restart."""
         for kill in self._step.kills if self._step else ():
             if (kill.moment, kill.ordinal) == (moment, self._moments[moment]):
                 self._kills.append(asyncio.create_task(self._kill(kill, hosts)))
         self._moments[moment] += 1
 
     async def _kill(self, kill: Kill, hosts: Sequence[NodeHost]) -> None:
+        if kill.moment == "crossing":
+            # The log tells the moment, however busy the host is. A node that starts after the switch just serves.
+            with hosts[0].program.log.open("rb") as log:
+                log.seek(0, os.SEEK_END)
+                text = b""
+                while not _PREPARED.search(text := text + log.read()):  # noqa: ASYNC110 - a file sends no notification
+                    await asyncio.sleep(_LOG_POLL_SECONDS)
         await asyncio.sleep(kill.delay)
         # While a single node moves, the old node runs too.
         victims = self._node_hosts if len(kill.victims) == len(self.hosts) else None
