@@ -237,7 +237,7 @@ class Calls:
     ) -> Awaitable[tuple[Result, Position]]:
         timeout = expires_at - _now()
         return engine.query_with_position(
-            body, self._query_level(), timeout, self._machine, version_of(query)
+            body, self._query_level(), timeout, self._machine, version_of(query), query.call
         )
 
     async def call_all_shards(

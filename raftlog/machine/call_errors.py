@@ -21,6 +21,8 @@ A node cannot produce this result, because only the client knows whether it sent
 
 DEADLINE_PASSED = "the deadline passed"
 """The prefix of the reason when a client gives up on a call."""
+NOT_IN_FORCE = "the class in force differs from the caller's: "
+"""The prefix of the reason for a call that only another class can run. Clients compare the text."""
 
 
 class CallError(Portable, Exception):
@@ -72,7 +74,10 @@ class MachineFault(CallError):
 
 
 class BadCommand(CallFailed):
-    """The call had no effect: the state machine has no such method, or the arguments do not match it."""
+    """The call had no effect: the state machine has no such method, or the arguments do not match it.
+
+    If `refusal.retry_after` is set, the caller's class is not deployed, and the same call may succeed once it is.
+    """
 
 
 class InvalidArgument(BadCommand, ValueError):
@@ -157,6 +162,8 @@ def call_error(method: str, result: Result) -> CallError:
             return MachineFault(method, _read_refusal(result) if result.body else default_refusal)
         case Kind.BAD_COMMAND | Kind.FAILED if _read_refusal(result).reason.startswith(INVALID_ARGUMENT):
             return InvalidArgument(method, _read_refusal(result))
+        case Kind.FAILED if _read_refusal(result).reason.startswith(NOT_IN_FORCE):
+            return BadCommand(method, _read_refusal(result))
         case Kind.BAD_COMMAND:
             return (IdempotencyKeyReused if result == KEY_REUSED else BadCommand)(
                 method, _read_refusal(result)

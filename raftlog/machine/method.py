@@ -7,6 +7,7 @@ encoders and decoders for arguments, results and errors.
 import copy
 import inspect
 import re
+import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from types import MethodType, SimpleNamespace
@@ -24,6 +25,7 @@ from typing import (
 import msgspec
 from msgspec.inspect import StructType
 
+from raftlog.machine.call_layout import Layout, layout_of
 from raftlog.machine.errors import MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.serialization import (
@@ -62,6 +64,8 @@ R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 """A method's return type. It is covariant, so a method that returns `int` fits where `object` is expected."""
 Merge: TypeAlias = Callable[[Any, list[Any]], Any]
+ADAPTED = 1
+"""The bit that a caller adds to a node's signature, for a call that it has rewritten for that signature."""
 
 
 class Method(Generic[Direct, Wire, R_co]):
@@ -402,6 +406,21 @@ class Call:
         self.decode_error = error_decoder(method.errors, self.where)
 
     @cached_property
+    def layout(self) -> Layout:
+        """How calls with the method's current name are encoded."""
+        return layout_of(type_tree(self.shapes[0]))
+
+    @cached_property
+    def signature_hash(self) -> int:
+        """A hash of the parameters, with their types and defaults (`raftlog.machine.call_signatures`)."""
+        return signature_in(self.layout)
+
+    @cached_property
+    def declaration(self) -> bytes:
+        """The method's row in `ClientFrame.signatures`."""
+        return declaration_of(self.ids[0], self.signature_hash)
+
+    @cached_property
     def decode_json(self) -> Callable[[bytes], Any]:
         """Decodes a native call from a JSON array."""
         return msgspec.json.Decoder(union_of(self.shapes)).decode
@@ -471,6 +490,16 @@ class Call:
     def _cannot_encode(self, error: Exception) -> TypeError:
         hint = ": convert it to the type that is annotated" if str(error).endswith("is unsupported") else ""
         return TypeError(f"{self.where}: {self._with_names(str(error))}{hint}")
+
+
+def signature_in(layout: Layout) -> int:
+    """Return the signature of a method with this layout: an even number of 31 bits, which no alias changes."""
+    return max(zlib.crc32(msgspec.msgpack.encode(layout.parts)) >> 1 & ~ADAPTED, 4)
+
+
+def declaration_of(name: str, signature: int) -> bytes:
+    """Return a row of `ClientFrame.signatures`."""
+    return msgspec.msgpack.encode((name, signature))
 
 
 class _NoCall(msgspec.Struct, array_like=True, tag="", forbid_unknown_fields=True):

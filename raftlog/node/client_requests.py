@@ -18,6 +18,7 @@ from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult, deliver_answer
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
+from raftlog.node.calls.signature_check import without_stamp
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
@@ -31,6 +32,7 @@ from raftlog.transport.client.frames import (
     SEALED_POSITION,
     LeaderReport,
     NodeFrame,
+    Query,
     Routing,
 )
 from raftlog.util.event_loop import future_of_callback
@@ -67,6 +69,19 @@ class ClientRequests:
         core = replicas[META_GROUP].raft.state
         self._id, self._settings = core.node, core.settings
 
+    def stamp(self, group: GroupId, commands: Sequence[Command], signatures: bytes) -> Sequence[Command]:
+        """Return a frame's commands with what `rejections` must know about the `signatures` that the frame declares."""
+        return self._replicas[group].signatures.stamp(commands, signatures)
+
+    def check_queries(
+        self, group: GroupId, queries: Sequence[Query], signatures: bytes
+    ) -> tuple[Sequence[Query], Mapping[int, Result]]:
+        """Return the queries to run now, and error replies by position for those whose signature differs."""
+        replica = self._replicas.get(group)
+        if replica is None or not replica.state.may.query:  # `query` has a better reason
+            return queries, {}
+        return replica.signatures.checked_queries(queries, signatures)
+
     def rejections(self, group: GroupId, commands: Sequence[Command]) -> Mapping[int, Result]:
         """Return error replies for the commands that must not enter the log, keyed by position."""
         replica = self._replicas[group]
@@ -101,7 +116,7 @@ class ClientRequests:
         return (
             None
             if replica is None or not replica.state.may.take_calls
-            else replica.applier.checks.explain_rejection(command)
+            else replica.applier.checks.explain_rejection(without_stamp(command))
         )
 
     def is_sealed(self, group: GroupId) -> bool:

@@ -343,6 +343,8 @@ class Node:
             self.health.uncounted_replicas,
         )
         requests = ClientRequests(self, self._replicas, self._shards, self.machines, self._drain, self.counts)
+        self.stamp = requests.stamp
+        self.check_queries = requests.check_queries
         self.rejections = requests.rejections
         self.check = requests.check
         self.is_sealed = requests.is_sealed

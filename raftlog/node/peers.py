@@ -16,6 +16,7 @@ from raftlog.core.message import AppendRequest, Envelope, Heartbeat
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.settings import Settings
 from raftlog.core.versions import ANNOUNCES_MEMBERS
+from raftlog.machine.call_signatures import check_declarations
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import NodeContext
@@ -268,6 +269,8 @@ async def _raise(error: BaseException) -> None:
 
 def _decode_commands(forward: Forward) -> list[Command]:
     try:
+        if forward.signatures:
+            check_declarations(forward.signatures)
         return list(decode_commands(forward.commands))
     except (ValueError, RecursionError) as error:
         raise BadFrame(f"cannot decode the forwarded commands: {error}") from None

@@ -35,6 +35,7 @@ from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.replica_reads import ReplicaReads
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
+from raftlog.node.calls.signature_check import SignatureCheck
 from raftlog.node.code_protection import CodeProtection
 from raftlog.node.conditions import Reporter
 from raftlog.node.context import GroupContext
@@ -116,7 +117,8 @@ class Replica:
             settings.heartbeat,
             lambda: self.for_callers(self.apply_queue.problem or self.deployer.obstacle),
         )
-        self.command_versions = CommandVersions(self.raft, self.applier, self._errors)
+        self.signatures = SignatureCheck(self.raft, self.applier, lambda: self.state.may.validate)
+        self.command_versions = CommandVersions(self.raft, self.applier, self._errors, self.signatures)
         self.transfer = TransferTracker(self.raft, node, settings)
         self.proposals = ProposalQueue(
             context,

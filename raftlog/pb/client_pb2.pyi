@@ -75,6 +75,7 @@ class ClientFrame(_message.Message):
     SESSION_FIELD_NUMBER: _builtins.int
     WITNESSES_FIELD_NUMBER: _builtins.int
     PROBE_FIELD_NUMBER: _builtins.int
+    SIGNATURES_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     """Always 1. A client that supports several versions starts with its oldest, and switches to a newer version only if
     a node names that version.
@@ -105,6 +106,10 @@ class ClientFrame(_message.Message):
     """
     probe: _builtins.bytes
     """MessagePack: [number, [group, ...]]; asks for a `report`, in a frame without calls"""
+    signatures: _builtins.bytes
+    """MessagePack: array of [method, signature], for the methods that this frame calls. The node rejects a call unless
+    its class has that signature. Without a signature, the node ignores unknown fields in the call's arguments.
+    """
     @_builtins.property
     def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The call numbers of queries for which nobody waits any more. The node may end them early, and still answers them."""
@@ -125,10 +130,11 @@ class ClientFrame(_message.Message):
         session: _builtins.int = ...,
         witnesses: _builtins.bytes = ...,
         probe: _builtins.bytes = ...,
+        signatures: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "probe", b"probe", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing", "session", b"session", "witnesses", b"witnesses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "client", b"client", "cluster_id", b"cluster_id", "commands", b"commands", "first_call", b"first_call", "group", b"group", "may_return", b"may_return", "probe", b"probe", "protocol_version", b"protocol_version", "queries", b"queries", "routing", b"routing", "session", b"session", "signatures", b"signatures", "witnesses", b"witnesses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

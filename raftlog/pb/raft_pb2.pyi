@@ -1441,6 +1441,8 @@ class Forward(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     COMMANDS_FIELD_NUMBER: _builtins.int
     KNOWS_GROUPS_FIELD_NUMBER: _builtins.int
+    SIGNATURES_FIELD_NUMBER: _builtins.int
+    LOGIC_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     commands: _builtins.bytes
     """MessagePack: array of command arrays, as in an entry's payload"""
@@ -1448,6 +1450,10 @@ class Forward(_message.Message):
     """The sender knows that the cluster has additional groups. If it has any, the leader of group 0 rejects a Forward
     without this flag, because the sender's clients may have meant another state machine.
     """
+    signatures: _builtins.bytes
+    """The signatures of the sender's class, as in `ClientFrame`, if the sender has checked commands against that class."""
+    logic: _builtins.int
+    """with `signatures`: the hash of the logic of the sender's code"""
     @_builtins.property
     def id(self) -> Global___RequestId: ...
     def __init__(
@@ -1457,10 +1463,12 @@ class Forward(_message.Message):
         id: Global___RequestId | None = ...,
         commands: _builtins.bytes = ...,
         knows_groups: _builtins.bool = ...,
+        signatures: _builtins.bytes = ...,
+        logic: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "group", b"group", "id", b"id", "knows_groups", b"knows_groups"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["commands", b"commands", "group", b"group", "id", b"id", "knows_groups", b"knows_groups", "logic", b"logic", "signatures", b"signatures"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
+from operator import attrgetter
 from random import Random
 from typing import Protocol
 
@@ -27,7 +28,7 @@ from raftlog.client.engine.pending_calls import (
     deliver_results,
 )
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
-from raftlog.client.engine.retries import RetryQueue, retryable_refusal
+from raftlog.client.engine.retries import RetryQueue, drop_unknown_arguments, read_refusal, retryable_refusal
 from raftlog.client.engine.session import INQUIRY, SessionFamily, SessionKeeper
 from raftlog.client.engine.witnessed_reads import ProbeRound, WitnessedReads
 from raftlog.client.options import EngineOptions
@@ -36,6 +37,7 @@ from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
+from raftlog.machine.call_signatures import Accepted, Adaptation, accepted_in, declare
 from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -61,6 +63,7 @@ from raftlog.util.waiting import DELAYS_LOGGER
 
 _delays = logging.getLogger(DELAYS_LOGGER)
 _QUEUED = CallState.QUEUED
+_method = attrgetter("method")
 _running_loop = asyncio._get_running_loop
 EXECUTED = (Kind.OK, Kind.ERROR)
 _INITIAL_BACKOFF = 0.02
@@ -145,6 +148,8 @@ class Engine:
             self._hold_if_late,
             self._name_witnesses,
         )
+        self._adaptations: dict[Call, Adaptation] = {}
+        """How to rewrite the calls of the methods that the nodes' class declares differently."""
         self._closed = False
         self._misrouted: list[PendingCall] = []
         """Calls for another state machine that were routed here before the directory was known.
@@ -262,7 +267,13 @@ class Engine:
             raise
 
     async def query_with_position(
-        self, body: bytes, level: Level | None, timeout: float, machine: int, version: int
+        self,
+        body: bytes,
+        level: Level | None,
+        timeout: float,
+        machine: int,
+        version: int,
+        method: Call | None = None,
     ) -> tuple[Result, Position]:
         """Run a query, and return its result with the position in the event stream that the result reflects."""
         self._check_loop()
@@ -275,7 +286,7 @@ class Engine:
                 answer.set_result((result, self._position.in_history(history)))
 
         call = PendingCall(
-            body, level, machine, version, self._loop.time() + timeout, len(body), on_result=on_result
+            body, level, machine, version, self._loop.time() + timeout, len(body), method, on_result=on_result
         )
         self._enqueue(call)
         try:
@@ -324,6 +335,8 @@ class Engine:
             call.state = CallState.SENT  # so that `_resolve` does not count it as queued
             self._resolve(call, pending_calls.CLOSED if self._closed else pending_calls.too_large(call))
             return
+        if self._adaptations:
+            self._adapt_early(call)
         if call.level is COMMAND and call.machine != SESSIONS and self._in_session and not call.client_id:
             self._queues.commands.append(call)
         else:
@@ -371,6 +384,8 @@ class Engine:
         """
         if self._closed or call.size > self._call_bytes:
             return None
+        if self._adaptations:
+            self._adapt_early(call)
         return self._frames.single_frame(call, routing, call_number, self.reflected, witnesses)
 
     def release(self, call: PendingCall) -> None:
@@ -643,6 +658,20 @@ class Engine:
         if result == MISROUTED:
             self._handle_misrouted(call)
             return
+        if call.method is not None and (accepted := accepted_in(result)) is not None:
+            if (final := self._adapt(call, accepted)) is None:
+                self._retry(call, Refusal(read_refusal(result.body).reason, None, 1))
+                return
+            result = final
+        if (
+            kind is Kind.BAD_COMMAND
+            and self._may_send_anew(call)
+            and drop_unknown_arguments(call, read_refusal(result.body))
+        ):
+            self._sessions.release_sequences([call])
+            call.uncertain = False
+            self._retry_later(call, 1e-6)
+            return
         if kind is Kind.FAULT:
             connection.record_success()
         # An unknown outcome is final unless resending the call is safe.
@@ -689,6 +718,33 @@ class Engine:
         for waiting in [*self._queues.commands, *self._retry_queue]:
             if waiting.state in (_QUEUED, CallState.DELAYED) and self._queues.in_session(waiting):
                 self._resolve(waiting, pending_calls.session_lost(waiting))
+
+    # Nodes with another class.
+
+    def _adapt(self, call: PendingCall, accepted: Accepted) -> Result | None:
+        """Rewrite a call that was rejected for its signature. Return a result instead if the nodes cannot run it."""
+        assert call.method is not None, "only a typed call has a signature"
+        body, method = call.original or (call.body, call.method)
+        adaptation = self._adaptations[method] = Adaptation(method, accepted)
+        if adaptation.method.declaration == method.declaration:
+            del self._adaptations[method]
+        if isinstance(rewritten := adaptation.rewrite(body), Result):
+            return rewritten
+        call.rewrite(rewritten, adaptation.method)
+        return None
+
+    def _adapt_early(self, call: PendingCall) -> None:
+        """Rewrite a new call like the last call of its method. If that fails, the nodes may have been upgraded."""
+        if call.method is not None and (adaptation := self._adaptations.get(call.method)) is not None:
+            if isinstance(body := adaptation.rewrite(call.body), bytes):
+                call.rewrite(body, adaptation.method)
+
+    def _may_send_anew(self, call: PendingCall) -> bool:
+        """Return whether another command may replace a command that a node of release 0.5.0 has logged as malformed.
+
+        A pipeline would lose its order, and an idempotency key keeps its first result.
+        """
+        return self._queues.in_session(call) and not self.ordered
 
     # Other groups.
 
@@ -1051,6 +1107,7 @@ class FrameBuilder:
                 commands=encode_rows(rows),
                 queries=encode_rows([_query(call, reflected) for call in queries]),
                 witnesses=self._name_witnesses(queries) if queries else b"",
+                signatures=declare({*map(_method, commands), *map(_method, queries)}),
                 cancelled=cancelled,
                 client=self.client,
                 session=self._sessions.family_session,
@@ -1086,6 +1143,7 @@ class FrameBuilder:
                 commands=commands,
                 queries=queries,
                 witnesses=witnesses,
+                signatures=declare((call.method,)),
                 client=self.client,
                 session=self._sessions.family_session,
             )

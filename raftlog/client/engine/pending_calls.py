@@ -76,6 +76,14 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The further fields of an `AuthenticatedCommand`, which only a client inside a node sends."""
     round: ProbeRound | None = None
     """The probes that must confirm the result of a query's latest attempt, if that attempt has named witnesses."""
+    original: tuple[bytes, Call] | None = None
+    """The caller's `body` and `method`, while the call is rewritten for nodes with another class."""
+
+    def rewrite(self, body: bytes, method: Call) -> None:
+        """Replace what the next attempt sends. The call must not be in flight."""
+        assert self.method is not None, "only a typed call is rewritten"
+        self.original = self.original or (self.body, self.method)
+        self.body, self.size, self.method = body, len(body), method
 
 
 def deliver_results(calls: Sequence[PendingCall], results: Sequence[Result]) -> None:

@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
+from raftlog.machine.call_errors import NOT_IN_FORCE
 from raftlog.machine.command_catalog import downgrade_call
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
 from raftlog.machine.typed_machine import INVALID_ARGUMENT
 
 _MIN_DELAY = 1
 """The delay in microseconds for an immediate retry. A delay of 0 would select exponential backoff."""
-_read_refusal = msgspec.msgpack.Decoder(UnknownCallRefusal).decode
+read_refusal = msgspec.msgpack.Decoder(UnknownCallRefusal).decode
 _COALESCE_SECONDS = 0.001
 """The window within which due calls are retried together."""
 
@@ -27,23 +28,25 @@ def retryable_refusal(call: PendingCall, result: Result, responder: str, *, foll
     """
     match result.kind:
         case Kind.FAILED:
-            return _retry_failed(call, _read_refusal(result.body), responder)
+            return _retry_failed(call, read_refusal(result.body), responder)
         case Kind.BAD_COMMAND:
-            return _retry_bad_command(call, _read_refusal(result.body), responder)
+            return _retry_bad_command(call, read_refusal(result.body), responder)
         case Kind.FAULT:
             return _retry_fault(call, result, responder) if follows and call.sequence else None
         case Kind.UNKNOWN:
             # The command may have been applied. A retry with the same sequence number gets the stored result.
             call.uncertain = call.level is COMMAND and call.sequence > 0
-            return _read_refusal(result.body)
+            return read_refusal(result.body)
         case _:
             return None
 
 
 def _retry_failed(call: PendingCall, refusal: UnknownCallRefusal, responder: str) -> Refusal | None:
     """Decide on a retry after a `FAILED` result, which means that this attempt had no effect."""
-    if _drop_unknown_arguments(call, refusal):
+    if drop_unknown_arguments(call, refusal):
         return Refusal(refusal.reason, refusal.leader, _MIN_DELAY)
+    if refusal.reason.startswith(NOT_IN_FORCE) and call.method is not None and not call.uncertain:
+        return None  # a deployment takes longer than a caller should wait, and may never come
     names_other_leader = refusal.leader is not None and refusal.leader != responder
     # An uncertain call must keep trying: this rejection says nothing about the earlier attempt.
     return refusal if refusal.retry_after or names_other_leader or call.uncertain else None
@@ -58,7 +61,7 @@ def _retry_bad_command(call: PendingCall, refusal: UnknownCallRefusal, responder
         return _retry_failed(call, refusal, responder)
     if call.uncertain and refusal.reason.startswith(INVALID_ARGUMENT):
         return refusal  # a validator may have passed the earlier attempt, on another node or at another time
-    if call.level is not COMMAND and _drop_unknown_arguments(call, refusal):
+    if call.level is not COMMAND and drop_unknown_arguments(call, refusal):
         # Only queries: a command may already be in the log, and nodes with a newer class would apply both versions.
         return Refusal(refusal.reason, refusal.leader, _MIN_DELAY)
     return None
@@ -70,14 +73,14 @@ def _retry_fault(call: PendingCall, result: Result, responder: str) -> Refusal |
     A fault that names another leader means that the result was too large to forward, so the client asks the leader
     directly. Any other fault is final.
     """
-    refusal = _read_refusal(result.body) if result.body else None
+    refusal = read_refusal(result.body) if result.body else None
     if refusal is None or refusal.leader in (None, responder):
         return None
     call.known_result, call.uncertain = result, True
     return refusal
 
 
-def _drop_unknown_arguments(call: PendingCall, refusal: UnknownCallRefusal) -> bool:
+def drop_unknown_arguments(call: PendingCall, refusal: UnknownCallRefusal) -> bool:
     """Drop the arguments that the nodes do not know, if all of them have default values.
 
     Return whether the body changed.
@@ -87,7 +90,7 @@ def _drop_unknown_arguments(call: PendingCall, refusal: UnknownCallRefusal) -> b
     body = downgrade_call(call.method, call.body, refusal.known)
     if body is None:
         return False
-    call.body, call.size = body, len(body)
+    call.rewrite(body, call.method)
     return True
 
 

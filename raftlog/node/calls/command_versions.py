@@ -10,12 +10,14 @@ from raftlog.core.ids import Micros
 from raftlog.core.membership import Membership
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.call_signatures import MAX_VERSION
 from raftlog.machine.command_catalog import Shape, decode_catalog, unknown_part
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.calls.batches import CommandQueue
 from raftlog.node.calls.error_replies import ErrorReplies
+from raftlog.node.calls.signature_check import SignatureCheck, without_stamp
 
 _version = attrgetter("machine_version")
 _MIGRATION_RETRY: Micros = 50_000
@@ -28,7 +30,10 @@ class CommandVersions:
     the membership, and both are overwritten together. Invariant: this node never proposes any other command.
     """
 
-    def __init__(self, raft: Raft, applier: Applier, errors: ErrorReplies) -> None:
+    def __init__(
+        self, raft: Raft, applier: Applier, errors: ErrorReplies, signatures: SignatureCheck
+    ) -> None:
+        self.signatures = signatures
         self._raft = raft
         self._applier = applier
         self._errors = errors
@@ -37,6 +42,8 @@ class CommandVersions:
         """The commands that every member knows; None if they equal those of this node's class, or are not recorded."""
         self._version = 1
         """The state machine version that the group currently uses."""
+        self._has_deferred = False
+        """Whether stamped commands were left to the leader, which this node may have become since."""
         self._read_membership()
 
     def _read_membership(self) -> bool:
@@ -54,6 +61,20 @@ class CommandVersions:
     def rejections(self, commands: Sequence[Command]) -> Mapping[int, Result]:
         """Return error replies for the commands that must not enter the log now, keyed by position."""
         self._read_membership()
+        if max(map(_version, commands), default=0) <= MAX_VERSION:
+            return self._rejections(commands)
+        plain = [*map(without_stamp, commands)]
+        error_replies = self._rejections(plain)
+        if not self._raft.leads:  # only the leader knows which class will run a command
+            self._has_deferred = True
+            return {at: reply for at, reply in error_replies.items() if plain[at] is commands[at]}
+        # A command of a later version already waits for that version.
+        waiting = {
+            at: reply for at, reply in error_replies.items() if plain[at].machine_version > self._version
+        }
+        return {**error_replies, **self.signatures.rejections(commands), **waiting}
+
+    def _rejections(self, commands: Sequence[Command]) -> Mapping[int, Result]:
         error_replies = self._applier.checks.rejections(commands)
         if self._applier.versions.command_version < self._version:
             error_replies |= self._awaiting_migration(commands, error_replies)
@@ -126,11 +147,13 @@ class CommandVersions:
             msgspec.structs.replace(command, machine_version=version)
             if command.machine == MACHINE and command.machine_version > version
             else command
-            for command in commands
+            for command in map(without_stamp, commands)
         ]
 
     def recheck(self, queue: CommandQueue, *, is_due: bool = False) -> None:
         """Reject queued commands that are not admissible, if the membership has changed or the check `is_due`."""
+        if self._has_deferred and self._raft.leads:
+            self._has_deferred, is_due = False, True
         if (self._read_membership() or is_due) and queue:
             rejection = self._errors.upgrade_pending(self._version + 1, self._version, "the command")
             queue.reject(lambda batch: bool(self.rejections(batch.commands)), rejection)

@@ -75,6 +75,8 @@ class Forwards:
         until: Micros,
         *,
         knows_groups: bool = False,
+        signatures: bytes = b"",
+        logic: int = 0,
     ) -> Forward:
         """Register batches as one pending forward, and return the frame to send."""
         self._counter += 1
@@ -83,7 +85,7 @@ class Forwards:
         size = sum(part.size for part in batches)
         self._sent[id] = _SentForward(UnansweredCommands(0, commands, batches), size, leader, until)
         self.size += size
-        return Forward(group, id, encode_commands(commands), knows_groups)
+        return Forward(group, id, encode_commands(commands), knows_groups, signatures, logic)
 
     def reject_unsent(self, id: RequestId, result: Result) -> None:
         """Reject a forward that the transport dropped before sending, so its commands certainly had no effect."""

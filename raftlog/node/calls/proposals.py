@@ -115,6 +115,8 @@ class ProposalQueue:
         self._arrivals = ForwardDeduplicator()
         self._has_unchecked = False
         """Whether commands were queued while the node's class was not in force, and so were not validated."""
+        self._has_checked = False
+        """Whether queued commands were validated while the node's class was in force."""
         self._was_leading = False
         self._batching_deadline: Micros = 0
         self._expected_deadline: Micros = 0
@@ -214,6 +216,7 @@ class ProposalQueue:
 
     def _put(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         parts = split_into_batches(commands, size, done, origin, self._limits.entry_target)
+        self._has_checked = self._state.may.validate or (self._has_checked and bool(self._queue))
         if not self._queue.put(parts):
             done([self._errors.busy("too many commands wait here already")] * len(commands))
 
@@ -250,7 +253,9 @@ class ProposalQueue:
             refused = self._errors.rejected(reason, self._settings.heartbeat)
         if refused is not None:
             answer([refused] * len(commands))
-        elif self._state.may.take_calls and (rejections := self._command_versions.rejections(commands)):
+            return
+        commands = self._command_versions.signatures.stamp_forwarded(commands, forward)
+        if self._state.may.take_calls and (rejections := self._command_versions.rejections(commands)):
             _submit_accepted(rejections, commands, answer, partial(self.submit, origin=sender))
         else:
             self.submit(commands, answer, sender)
@@ -400,8 +405,16 @@ class ProposalQueue:
             reject_all(local_batches, self._errors.busy("too many commands are on their way to the leader"))
             return
         until = now + FORWARD_TIMEOUT * self._settings.election_timeout
+        check = self._command_versions.signatures
+        signatures, logic = (check.own_declaration, check.own_logic) if self._has_checked else (b"", 0)
         forward = self._forwards.make(
-            self._group, local_batches, leader, until, knows_groups=self._knows_groups
+            self._group,
+            local_batches,
+            leader,
+            until,
+            knows_groups=self._knows_groups,
+            signatures=signatures,
+            logic=logic,
         )
         points = self._failpoints
         is_dropped = points.armed and points.fails("forwards.before_send")

@@ -22,6 +22,7 @@ from raftlog.core.persistent_state import Recovered
 from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.call_history import call_history
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.deploying.standby import Standby
@@ -104,7 +105,9 @@ class Deployer:
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
         marked = None if crossing is None else crossing.marked
-        names = stored_names(self._applier.class_versions.newest) if code.id else ()
+        newest, catalog = self._applier.class_versions.newest, self._state.membership.calls
+        before = self.deployment or self._inherited
+        names = (*stored_names(newest), *call_history(newest, code, before, catalog)) if code.id else ()
         return encode_record(Switch(marked, self.marks.surroundings, code, names))
 
     # -- standing by

@@ -510,7 +510,9 @@ class OwnNode:
         if local and not self._placed.pending_commands:
             submit = partial(dispatcher.submit, self._group, command)
             return self._finish_write(method, node, self._placed.submit_locally(submit, follow_split))
-        return _decode_answer(method, self._placed.submit(command, self._record_write, follow_split))
+        return _decode_answer(
+            method, self._placed.submit(command, method.call, self._record_write, follow_split)
+        )
 
     async def _follow_split(self, node: Node, method: Method[..., ..., Any], body: bytes) -> Result:
         """Run an authorized call through the dispatcher, which waits for a sealed group and finds its children."""
@@ -518,7 +520,14 @@ class OwnNode:
             return node.no_group_reply(self._group)
         machine = RunningMachine(self._group, self.machine_name, kind)
         level = Level.LINEARIZABLE if is_query(method) else None
-        request = Request(machine=machine, body=body, level=level, permit=None, version=version_of(method))
+        request = Request(
+            machine=machine,
+            body=body,
+            level=level,
+            permit=None,
+            version=version_of(method),
+            method=method.call,
+        )
         try:
             return (await self._context.dispatcher.run(request)).result
         except CALL_FAILURES as error:
@@ -539,7 +548,7 @@ class OwnNode:
         self, method: Method[..., P, R], body: bytes, follow_split: _FollowSplit, *, is_local: bool
     ) -> R:
         if not is_local:
-            return await _decode_answer(method, self._placed.query(MACHINE, body), follow_split)
+            return await _decode_answer(method, self._placed.query(MACHINE, body, method.call), follow_split)
         dispatcher = self._context.dispatcher
         level = Level.at_least(dispatcher.front_end_writes[self._group])
         return await _decode_answer(method, dispatcher.query(self._group, level, body), follow_split)

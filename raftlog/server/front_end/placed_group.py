@@ -10,9 +10,11 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.call_errors import CallFailed, call_error
 from raftlog.machine.event import Position
+from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.split_routing import is_rejected_by_split
 from raftlog.node.remote_view import MAX_WAIT, REPLICA_VIEW, EventBatch, ReplicaView, ViewRequest
+from raftlog.server.services.dispatcher import run_adapted
 from raftlog.server.services.gateway import Gateway
 from raftlog.transport.client.consistency import LevelKind
 from raftlog.transport.client.frames import Query
@@ -75,7 +77,7 @@ class PlacedGroup:
         return answer
 
     def submit(
-        self, command: Command, on_applied: Callable[[Index], None], follow_split: _Call
+        self, command: Command, method: Call, on_applied: Callable[[Index], None], follow_split: _Call
     ) -> "asyncio.Future[Result]":
         """Run a command once the earlier commands have their results, since those may need another attempt.
 
@@ -83,7 +85,7 @@ class PlacedGroup:
         """
 
         async def forward() -> Result:
-            result, index = await self._gateway().run(self._group, command)
+            result, index = await run_adapted(partial(self._gateway().run, self._group), command, method)
             if is_rejected_by_split(result):
                 return await follow_split()
             on_applied(index)
@@ -120,8 +122,9 @@ class PlacedGroup:
             self.pending_commands -= 1
             done(result)
 
-    async def query(self, machine: int, body: bytes) -> Result:
-        return (await self._gateway().run(self._group, _query(machine, body))).result
+    async def query(self, machine: int, body: bytes, method: Call | None = None) -> Result:
+        send = partial(self._gateway().run, self._group)
+        return (await run_adapted(send, _query(machine, body), method)).result
 
     async def refresh(self, request: ViewRequest | None = None) -> EventBatch:
         """Update `view`, and return the requested events. Raises CallFailed if no holder has a leader."""

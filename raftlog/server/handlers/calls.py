@@ -64,6 +64,7 @@ class HandlerCalls:
             level=Level.LINEARIZABLE if is_query(method) else None,
             permit=None,
             version=version_of(method),
+            method=method.call,
             caller=HANDLER,
             client=f"the handler {self._handler.name}",
         )

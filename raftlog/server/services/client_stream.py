@@ -19,6 +19,7 @@ import msgspec
 from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId, Term
 from raftlog.core.witnesses import Witnesses
+from raftlog.machine.call_signatures import check_declarations
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
@@ -182,6 +183,12 @@ class ClientStream:
             raise BadFrame(f"the numbers of {calls} calls from {frame.first_call} on do not fit into 64 bits")
         commands, queries = decode_commands(frame.commands), decode_queries(frame.queries)
         received = ReceivedFrame(frame.group, frame.routing, calls, len(frame.commands) + len(frame.queries))
+        if frame.signatures:
+            try:
+                check_declarations(frame.signatures)
+            except (ValueError, RecursionError) as error:
+                raise BadFrame(f"malformed signatures: {error}") from None
+            received.signatures = frame.signatures
         self._presence.may_return = frame.may_return
         if frame.cancelled:
             self._presence.cancel(frame.cancelled)
@@ -210,6 +217,7 @@ class ClientStream:
     # Commands.
 
     def _submit_commands(self, received: ReceivedFrame, first: int, commands: Sequence[Command]) -> None:
+        commands = self._node.stamp(received.group, commands, received.signatures)
         rejections = self._checks.command_refusals(received, commands)
         calls: Sequence[int] = range(first, first + len(commands))
         if rejections:
@@ -472,11 +480,12 @@ class _StreamCaller(QueryCaller):
 class ReceivedFrame:
     """The bookkeeping for a request frame, which counts against the stream's limits until it is fully answered."""
 
-    __slots__ = ("group", "needed_round", "routing", "size", "unanswered", "witnessed_term")
+    __slots__ = ("group", "needed_round", "routing", "signatures", "size", "unanswered", "witnessed_term")
 
     def __init__(self, group: GroupId, routing: int, calls: int, size: int) -> None:
         self.group = group
         self.routing = routing
+        self.signatures = b""
         self.unanswered = calls
         self.size = size
         self.needed_round = False
@@ -679,7 +688,7 @@ class StreamQueries:
         """Have the leader answer in place of a standby. That cannot loop: each further leader has a later term."""
 
         async def ask(position: int, query: Query) -> None:
-            result, status = await gateway.exchange(leader, received.group, query)
+            result, status = await gateway.exchange(leader, received.group, query, received.signatures)
             read_position = None if status is None else Position(status.applied + 1, status.begun)
             self._answer(received, first + position, [result], read_position)
 
@@ -733,7 +742,10 @@ class StreamQueries:
     def _run_queries(self, received: ReceivedFrame, queries: Sequence[Query], caller: QueryCaller) -> Answers:
         """Run a prefix of `queries`, stopping at the first deferred result or after `SLICE_BYTES` of results."""
         group = received.group
+        queries, mismatched = self._node.check_queries(group, queries, received.signatures)
         refused = self._checks.call_refusals(received, AccessRole.READ, queries)
+        if mismatched:
+            refused = {**mismatched, **refused}
         if 0 in refused:
             return [refused[position] for position in takewhile(refused.__contains__, range(len(queries)))]
         queries = queries[: min(refused)] if refused else queries

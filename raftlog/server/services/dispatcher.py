@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import chain
 from operator import itemgetter
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 
@@ -22,7 +22,9 @@ from raftlog.core.ids import GroupId, Index
 from raftlog.machine.builtin.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
+from raftlog.machine.call_signatures import Adaptation, accepted_in, declare
 from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.seal import SEALED
 from raftlog.machine.shard_key import NotShardable
@@ -45,7 +47,7 @@ from raftlog.server.services.routing import (
     is_placed,
     name_of,
 )
-from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import NodeFrame, Query
 from raftlog.transport.client.link import Link
 from raftlog.util.event_loop import future_of_callback
@@ -55,6 +57,9 @@ _MAX_JSON_FACTOR = 8
 _SEAL_POLL_SECONDS = 0.1
 _MAX_SEAL_POLLS = 600
 """Limits how long a call waits for a sealed group, if its caller does not give up first."""
+_MAX_ADAPTATIONS = 4
+"""How often a call is rewritten: for an alias, for its arguments, and again if the code changes meanwhile."""
+C = TypeVar("C", Command, Query)
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +73,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """Authorizes the call. None allows every call."""
     version: int = 1
     """The version of the class that encoded `body`."""
+    method: Call | None = None
+    """The method that has encoded `body`, if that is known. The call then keeps its meaning under another class."""
     key: str = ""
     """The idempotency key of a command; empty if there is none."""
     session: tuple[int, int, int] = (0, 0, 0)
@@ -94,10 +101,10 @@ Executor = Callable[[GroupId, Request], Awaitable[Response]]
 class Forwarder(Protocol):
     """Reaches the nodes that serve a group which this node does not. `Gateway` documents the methods."""
 
-    async def run(self, group: GroupId, call: Command | Query) -> Response: ...
+    async def run(self, group: GroupId, call: Command | Query, signatures: bytes = b"") -> Response: ...
 
     async def exchange(
-        self, address: str, group: GroupId, call: Command | Query
+        self, address: str, group: GroupId, call: Command | Query, signatures: bytes = b""
     ) -> tuple[Result, NodeFrame | None]: ...
 
     async def open_events(self, address: str) -> Link: ...
@@ -218,9 +225,10 @@ class Dispatcher:
         if gateway is None and (samples := self.samples_of(group)) is not None:
             samples.add([Query(0, MACHINE, 1, body)], request.client)
         if level is not None:
-            if gateway is not None:
-                return await gateway.run(group, Query(level.promise, MACHINE, 1, body, level.bound or 0))
-            return self._local_response(group, await self.query(group, level, body))
+            query = Query(level.promise, MACHINE, 1, body, level.bound or 0)
+            return await run_adapted(
+                partial(gateway.run if gateway else self._query_here, group), query, request.method
+            )
         identity = key_fields(request.key, body) if request.key else request.session
         command = (
             Command(*identity, SESSIONS, 1, PROBE)
@@ -231,18 +239,28 @@ class Dispatcher:
             [command] = request.permit.authenticate([command])
         elif request.caller:
             command = AuthenticatedCommand.of(command, request.caller, False)
-        if gateway is not None:
-            response = await gateway.run(group, command)
-        elif node.is_sealed(group):
-            response = Response(SEALED)
-        elif (malformed := node.check(group, command)) is not None:
-            response = self._local_response(group, Result(Kind.FAILED, malformed.body))
-        else:
-            result: Result = await future_of_callback(partial(self.submit, group, command))
-            response = self._local_response(group, result)
+        send = partial(gateway.run if gateway else self._submit_here, group)
+        response = await run_adapted(send, command, None if request.is_probe else request.method)
         # A group of an earlier feature level takes a key for the id of a session.
         is_unsupported = request.key and response.result.kind is Kind.SESSION_EXPIRED
         return Response(NO_KEYS_YET, response.reflected) if is_unsupported else response
+
+    async def _query_here(self, group: GroupId, query: Query, signatures: bytes) -> Response:
+        level = Level(LevelKind(query.level), query.bound)
+        return self._local_response(group, await self.query(group, level, query.body, signatures))
+
+    async def _submit_here(self, group: GroupId, command: Command, signatures: bytes) -> Response:
+        node = self.node
+        if not node.serves(group):
+            return Response(node.no_group_reply(group))
+        if node.is_sealed(group):
+            return Response(SEALED)
+        [stamped] = node.stamp(group, [command], signatures)
+        # A command that is malformed only for the class in force gets a reply that says so from `submit`.
+        is_stamped = stamped.machine_version != command.machine_version
+        if not is_stamped and (malformed := node.check(group, stamped)) is not None:
+            return self._local_response(group, Result(Kind.FAILED, malformed.body))
+        return self._local_response(group, await future_of_callback(partial(self.submit, group, stamped)))
 
     def _local_response(self, group: GroupId, result: Result) -> Response:
         is_running = self.node.serves(group)  # the group may have been removed during the call
@@ -343,15 +361,31 @@ class Dispatcher:
         else:
             self.node.submit(group, [command], lambda results: done(results[0]))
 
-    async def query(self, group: GroupId, level: Level, body: bytes) -> Result:
+    async def query(self, group: GroupId, level: Level, body: bytes, signatures: bytes = b"") -> Result:
         """Run a query once the local state meets its consistency level."""
         rejection: Result | None = await future_of_callback(partial(self.node.read, group, level))
         caller = _AwaitingTask()
-        answer = rejection or self.node.query(group, MACHINE, body, caller)
+        [query], mismatched = self.node.check_queries(group, [Query(0, MACHINE, 1, body)], signatures)
+        answer = rejection or mismatched.get(0) or self.node.query(group, MACHINE, query.body, caller)
         try:
             return answer if isinstance(answer, Result) else await answer
         finally:
             caller.has_left = True
+
+
+async def run_adapted(
+    send: Callable[[C, bytes], Awaitable[Response]], call: C, method: Call | None
+) -> Response:
+    """Send a call with the signature of its `method`, and rewrite the call if the class in force has another."""
+    response = await send(call, declare([method]))
+    for _ in range(_MAX_ADAPTATIONS):
+        if method is None or (accepted := accepted_in(response.result)) is None:
+            break
+        adaptation = Adaptation(method, accepted)
+        if isinstance(body := adaptation.rewrite(call.body), Result):
+            return Response(body, response.reflected)
+        response = await send(msgspec.structs.replace(call, body=body), declare([adaptation.method]))
+    return response
 
 
 class _AwaitingTask(QueryCaller):

@@ -19,6 +19,7 @@ import msgspec
 
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.call_errors import NOT_IN_FORCE
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.split_routing import is_rejected_by_split
 from raftlog.node import Node
@@ -84,18 +85,22 @@ class Gateway:
             leader = self._node.leader(group) or leader
         return sorted(addresses, key=rank)
 
-    async def run(self, group: GroupId, call: Command | Query) -> Response:
-        """Run an authorized call on the first holder that accepts it."""
+    async def run(self, group: GroupId, call: Command | Query, signatures: bytes = b"") -> Response:
+        """Run an authorized call on the first holder that accepts it. `signatures` is for `ClientFrame`."""
         clock = asyncio.get_running_loop().time
         deadline = clock() + (_CHILD_PATIENCE_SECONDS if self._may_be_starting(group) else _PATIENCE_SECONDS)
         while holders := self.holders(group):
             rejections = []
             for address in holders:
-                if (response := await self.run_at(address, group, call)).result.kind is not Kind.FAILED:
+                if (
+                    response := await self.run_at(address, group, call, signatures)
+                ).result.kind is not Kind.FAILED:
                     return response
                 if is_rejected_by_split(response.result):  # the dispatcher follows the split
                     return response
                 rejections.append(msgspec.msgpack.decode(response.result.body, type=Refusal))
+                if rejections[-1].reason.startswith(NOT_IN_FORCE):
+                    return response
             if not any(rejection.retry_after for rejection in rejections):
                 return Response(refusal(Kind.FAILED, rejections[0].reason))
             if clock() >= deadline:
@@ -115,13 +120,15 @@ class Gateway:
             if split.parent_of(group) is not None
         )
 
-    async def run_at(self, address: str, group: GroupId, call: Command | Query) -> Response:
+    async def run_at(
+        self, address: str, group: GroupId, call: Command | Query, signatures: bytes = b""
+    ) -> Response:
         """Offer a call to one holder, once."""
-        result, status = await self.exchange(address, group, call)
+        result, status = await self.exchange(address, group, call, signatures)
         return Response(result, 0 if status is None else status.reflected)
 
     async def exchange(
-        self, address: str, group: GroupId, call: Command | Query
+        self, address: str, group: GroupId, call: Command | Query, signatures: bytes = b""
     ) -> tuple[Result, NodeFrame | None]:
         """Offer a call to one holder, once. Return the result, and the holder's status if it has responded."""
         if (stream := self._streams.get(address)) is None or stream.end_reason:
@@ -136,6 +143,7 @@ class Gateway:
             cluster_id=self._node.cluster_id,
             commands=b"" if is_query else rows,
             queries=rows if is_query else b"",
+            signatures=signatures,
         )
         if (response := await stream.exchange(frame)) is None:
             reason = f"the command was forwarded to {address}, and may have happened: {stream.end_reason}"

@@ -140,6 +140,7 @@ async def _answer(
         permit=permit,
         client=client,
         version=1 if method is None else machine.kind.version,
+        method=None if method is None else method.call,
         key=call.idempotency_key,
         session=(message.client_id, message.sequence, answered_below),
     )

@@ -106,6 +106,8 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     """The encoded `Witnesses` that the client probes for this frame's linearizable queries, if any."""
     probe: bytes = b""
     """An encoded `Probe`, in a frame without calls. Earlier releases take such a frame for a ping."""
+    signatures: bytes = b""
+    """The signatures of the methods that the frame calls (`raftlog.machine.call_signatures`)."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):

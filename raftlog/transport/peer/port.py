@@ -103,6 +103,10 @@ class Forward(msgspec.Struct, frozen=True):
 
     If not, it lets calls for any state machine into group 0.
     """
+    signatures: bytes = b""
+    """The signatures of the sender's class, if the sender has checked some of the commands against that class."""
+    logic: int = 0
+    """With `signatures`, the `Code.logic` of the sender's class."""
 
 
 class ForwardReply(msgspec.Struct, frozen=True):

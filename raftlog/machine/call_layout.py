@@ -1,0 +1,355 @@
+"""`Layout` describes how a class encodes a call, and `fit_call` rewrites a call for a class with another layout.
+
+Decoders skip the fields that they do not know, so decoding cannot show that a call would lose a part. Two layouts can.
+
+A *path* names a place in a call: `pay/1.currency` is the field `currency` of the first argument of `pay`. Containers
+and unions add no step. A place that is encoded by position also has a path with its name, such as `pay/2=note`.
+"""
+
+import copy
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from enum import Enum, IntEnum
+from functools import partial
+from itertools import cycle
+from typing import Any
+
+import msgspec
+from msgspec import NODEFAULT, UNSET, Raw
+from msgspec import inspect as shapes
+from msgspec.msgpack import encode
+
+from raftlog.machine.saving.plain_data import split_map
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.values.codec import (
+    ARGUMENTS,
+    EXTRA_KEY,
+    TYPE_KEY,
+    UNSET_KEY,
+    UnionCodec,
+    array_head,
+    codec_of,
+    map_head,
+)
+from raftlog.machine.values.models import is_constant_factory
+from raftlog.machine.values.nodes import (
+    OBJECT_TYPES,
+    CallerDefault,
+    MixedUnion,
+    ModelType,
+    children,
+    classes_of,
+    unwrapped,
+)
+
+_split_array = msgspec.msgpack.Decoder(list[Raw]).decode
+_decode_names = msgspec.msgpack.Decoder(list[str]).decode
+_WRAPPER_START = map_head(2) + encode(TYPE_KEY)
+
+
+class Form(IntEnum):
+    """How the values of a type are encoded."""
+
+    VALUE = 0
+    """A scalar or any JSON value, of which decoding skips nothing."""
+    NAMED = 1
+    """A map of fields."""
+    MODEL = 2
+    """A map of fields, with the further keys of a pydantic model."""
+    POSITIONAL = 3
+    """An array of fields, or a tuple of fixed length."""
+    ITEMS = 4
+    DICT = 5
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    """A field or parameter, or the items, keys or values of a container."""
+
+    name: str
+    alternatives: "tuple[Layout, ...]"
+    defaults: tuple[bytes, ...] = ()
+    """The encodings of the default, which depend on the enclosing types. Empty if there is no constant default."""
+
+
+class Layout(msgspec.Struct, frozen=True, array_like=True):
+    """The encoding of one type that is not a union. A whole call is `POSITIONAL`, and its tag is the method's name."""
+
+    form: Form
+    name: str = ""
+    """The type's name in a union's wrapper."""
+    is_wrapped: bool = False
+    parts: tuple[Part, ...] = ()
+    tag: str | int | None = None
+    tag_field: str = ""
+    rules: str = ""
+    """The members of an enum, or the limits of a value. Only the decoder applies them."""
+
+
+class UnknownPart(ValueError):
+    """A call uses a part that the receiving class lacks. The message names the part, such as `payment.currency`."""
+
+
+def layout_of(node: shapes.Type) -> Layout:
+    """Return the layout of a type that is not a union."""
+    node = unwrapped(node)
+    name = codec_of(node, ARGUMENTS).name
+    limits = " ".join(
+        f"{limit}={value}"
+        for limit in ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
+        if (value := getattr(node, limit, None)) is not None
+    )
+    if isinstance(node, OBJECT_TYPES):
+        is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
+        form, parts = Form.POSITIONAL if is_array else Form.NAMED, [*map(_part_of, node.fields)]
+        if isinstance(node, ModelType):
+            form = Form.MODEL
+            parts += map(_part_of, node.private)
+            parts += [Part(EXTRA_KEY, _alternatives(node.extra))] if node.extra else []
+        tag = getattr(node, "tag", None)
+        return Layout(form, name, False, tuple(parts), tag, getattr(node, "tag_field", None) or "")
+    for kind, form in (
+        (shapes.TupleType, Form.POSITIONAL),
+        (shapes.CollectionType, Form.ITEMS),
+        (shapes.DictType, Form.DICT),
+    ):
+        if isinstance(node, kind):
+            inner = tuple(Part("", _alternatives(child)) for child in children(node))
+            return Layout(form, name, parts=inner, rules=limits)
+    members = node.values if isinstance(node, shapes.LiteralType) else ()
+    if isinstance(node, shapes.EnumType):
+        members = tuple(classes_of(node)[0].__members__.values())  # type: ignore[attr-defined]
+    values = sorted(repr(member.value if isinstance(member, Enum) else member) for member in members)
+    return Layout(Form.VALUE, name, rules=limits or " ".join(values))
+
+
+def _alternatives(node: shapes.Type) -> tuple[Layout, ...]:
+    if not isinstance(node := unwrapped(node), shapes.UnionType):
+        return (layout_of(node),)
+    union = UnionCodec(node, ARGUMENTS)
+    wrapped = union.wrapped if isinstance(node, MixedUnion) else ()
+    return tuple(
+        msgspec.structs.replace(layout, is_wrapped=layout.is_wrapped or codec in wrapped)
+        for part, codec in zip(node.types, union.alternatives, strict=True)
+        for layout in _alternatives(part)
+    )
+
+
+def _part_of(field: shapes.Field) -> Part:
+    encodings = dict[bytes, None]()
+    if (default := _constant_default(field)) is not NODEFAULT and default is not UNSET:
+        uses = ARGUMENTS, ARGUMENTS._replace(is_in_model=True)
+        for encoder in (*(codec_of(field.type, use).encode for use in uses), encode):
+            with suppress(*USER_ERRORS):  # a sentinel object has no encoding, and msgspec knows no models
+                encodings[encoder(default)] = None
+            if isinstance(default, set | frozenset):  # msgspec's order differs between processes
+                break
+    return Part(field.encode_name, _alternatives(field.type), tuple(encodings))
+
+
+def _constant_default(field: shapes.Field) -> Any:
+    """Return a field's default, or NODEFAULT. A factory such as `uuid4` gives each call a value that may matter."""
+    if (factory := field.default_factory) is NODEFAULT:
+        return field.default
+    is_copy = isinstance(factory, partial) and factory.func is copy.deepcopy
+    if isinstance(factory, CallerDefault) or not (
+        is_copy or is_constant_factory(factory) or _has_constant_fields(factory, field.type)
+    ):
+        return NODEFAULT
+    try:
+        return factory()
+    except USER_ERRORS:
+        return NODEFAULT
+
+
+def _has_constant_fields(factory: object, node: shapes.Type) -> bool:
+    """Return whether a factory is the field's own class, as in `default_factory=Options`, and has no varying field."""
+    node = unwrapped(node)
+    return (
+        isinstance(node, OBJECT_TYPES)
+        and factory is node.cls
+        and all(_constant_default(field) is not NODEFAULT for field in node.fields)
+    )
+
+
+def paths_in(layout: Layout, path: str) -> Iterator[str]:
+    """Yield the paths of all fields within the layout at `path`."""
+    for position, part in enumerate(layout.parts, layout.tag is not None):
+        inner = path
+        if layout.form is Form.POSITIONAL:
+            yield (inner := f"{path}/{position}")
+            yield f"{inner}={part.name}"
+        elif layout.form in (Form.NAMED, Form.MODEL):
+            yield (inner := f"{path}.{part.name}")
+        for alternative in part.alternatives:
+            yield from paths_in(alternative, inner)
+
+
+def fit_call(body: bytes, own: Layout, accepted: Layout, removed: Collection[str]) -> bytes:
+    """Rewrite a call with the layout `own`, so that it means the same to a class with the layout `accepted`.
+
+    A part that the class lacks is left out if it has the caller's default, or if its path is in `removed`. A default
+    that the caller has omitted is added if the class has another. Values that do not decode stay as they are.
+
+    Raises:
+        UnknownPart: the call uses any other part that the class lacks.
+    """
+    return _Fitting(removed).array(body, own, accepted, str(accepted.tag), "")
+
+
+class _Fitting:
+    """Walks encoded data along two layouts. `path` is for comparisons, and `label` is the same place for people."""
+
+    def __init__(self, removed: Collection[str]) -> None:
+        self._removed = removed
+
+    def value(self, data: bytes, own: Part | None, accepted: Part, path: str, label: str) -> bytes:
+        if own is not None and own.alternatives == accepted.alternatives:
+            return data
+        # Find the value's type in the caller's class, and the type that the other class would decode it as.
+        own_types = () if own is None else own.alternatives
+        sent, content = _type_of(data, own_types)
+        candidates = _candidates(content, accepted.alternatives)
+        same = (each for each in candidates if each.name == sent.name or each.tag == sent.tag is not None)
+        if (target := next(same, None)) is None:
+            if sent.is_wrapped or (sent.tag is not None and _has_rival(sent, own_types)):
+                raise UnknownPart(
+                    f"{sent.name} in `{label}`"
+                )  # another member would read the value as its own
+            if not candidates or candidates[0].form is Form.VALUE:
+                return data
+            target = candidates[0]  # the class has another name
+        content = self._content(content, sent, target, path, label)
+        return encode({TYPE_KEY: target.name, "value": Raw(content)}) if target.is_wrapped else content
+
+    def _content(self, data: bytes, own: Layout, accepted: Layout, path: str, label: str) -> bytes:
+        if accepted.form in (Form.NAMED, Form.MODEL) and _is_map(data):
+            return self._map(data, own, accepted, path, label)
+        if accepted.form is Form.POSITIONAL and _is_array(data):
+            return self.array(data, own, accepted, path, label)
+        if accepted.form is Form.ITEMS and _is_array(data):
+            items = _split_array(data)
+            head = array_head(len(items))
+        elif accepted.form is Form.DICT and _is_map(data):
+            items = split_map(data) or []
+            head = map_head(len(items) // 2)
+        else:
+            return data
+        parts = zip(items, cycle(own.parts if own.form is accepted.form else [None]), cycle(accepted.parts))
+        return head + b"".join(self.value(bytes(item), *pair, path, label) for item, *pair in parts)
+
+    def array(self, data: bytes, own: Layout, accepted: Layout, path: str, label: str) -> bytes:
+        items = [*map(bytes, _split_array(data))][own.tag is not None :]
+        parts = own.parts if own.form is Form.POSITIONAL else ()
+        sources, first = _sources(parts, accepted.parts), int(accepted.tag is not None)
+        for at, item in enumerate(items):
+            if at not in sources:
+                part = parts[at] if at < len(parts) else Part("", ())
+                self._check_unused(item, part, f"{path}/{at + first}={part.name}", _within(label, part, at))
+        kept: list[bytes | None] = []
+        for at, (source, target) in enumerate(zip(sources, accepted.parts, strict=True)):
+            part = parts[source] if source is not None and source < len(parts) else Part("", ())
+            if source is not None and source < len(items):
+                place = f"{path}/{at + first}"
+                kept.append(self.value(items[source], part, target, place, _within(label, part, source)))
+            else:
+                kept.append(part.defaults[0] if _has_other_default(part, target) else None)
+        # Only the last fields can be left to the decoder's defaults.
+        while kept and kept[-1] is None:
+            kept.pop()
+        filled = [encode(accepted.tag)] * first
+        for given, target in zip(kept, accepted.parts, strict=False):
+            if given is None and not target.defaults:
+                raise UnknownPart(f"a call without `{_within(label, target, len(filled))}`")
+            filled.append(given or target.defaults[0])
+        return array_head(len(filled)) + b"".join(filled)
+
+    def _map(self, data: bytes, own: Layout, accepted: Layout, path: str, label: str) -> bytes:
+        items = split_map(data) or []
+        try:
+            sent = dict(zip(_decode_names(encode(items[::2])), map(bytes, items[1::2]), strict=True))
+        except ValueError:  # the keys are no names, so the decoder rejects the map
+            return data
+        is_object = own.form in (Form.NAMED, Form.MODEL)
+        own_parts = {part.name: part for part in own.parts} if is_object else {}
+        known = {part.name: part for part in accepted.parts}
+        unset = _decode_names(sent.pop(UNSET_KEY)) if own.form is Form.MODEL and UNSET_KEY in sent else []
+        if own.tag is not None and own.tag_field != accepted.tag_field and own.tag_field not in known:
+            sent.pop(own.tag_field, None)
+        for name, part in own_parts.items():
+            if name not in sent and name in known and _has_other_default(part, known[name]):
+                sent[name] = part.defaults[0]
+        kept = dict[str, Any]()
+        for name, item in sent.items():
+            place, inner = f"{path}.{name}", f"{label}.{name}"
+            if name in known:
+                kept[name] = Raw(self.value(item, own_parts.get(name), known[name], place, inner))
+            elif accepted.tag is not None and name == accepted.tag_field:
+                kept[name] = Raw(item)
+            # pydantic does not notice that a caller has filled a container in place.
+            elif name not in unset or _is_map(item) or _is_array(item):
+                self._check_unused(item, own_parts.get(name), place, inner)
+        if accepted.form is Form.MODEL and (unset := [name for name in unset if name in known]):
+            kept[UNSET_KEY] = unset
+        return encode(kept)
+
+    def _check_unused(self, data: bytes, part: Part | None, path: str, label: str) -> None:
+        if (part is None or data not in part.defaults) and path not in self._removed:
+            raise UnknownPart(f"`{label}`")
+
+
+def _sources(own: Sequence[Part], accepted: Sequence[Part]) -> list[int | None]:
+    """Return the caller's position for each accepted field. Unless a name has moved, another name is a rename."""
+    positions = {part.name: at for at, part in enumerate(own) if part.name}
+    if all(positions.get(part.name, at) == at for at, part in enumerate(accepted)):
+        return [*range(len(accepted))]
+    return [positions.get(part.name) for part in accepted]
+
+
+def _within(label: str, part: Part, position: int) -> str:
+    return f"{label}.{part.name or position}".lstrip(".")
+
+
+def _type_of(data: bytes, alternatives: Sequence[Layout]) -> tuple[Layout, bytes]:
+    """Return the alternative that has encoded a value, and the value without its wrapper."""
+    for layout in alternatives:
+        if layout.is_wrapped and data.startswith(
+            start := _WRAPPER_START + encode(layout.name) + encode("value")
+        ):
+            return layout, data[len(start) :]
+    bare = [layout for layout in _candidates(data, alternatives) if not layout.is_wrapped]
+    return bare[0] if len(bare) == 1 else Layout(Form.VALUE), data
+
+
+def _candidates(data: bytes, alternatives: Sequence[Layout]) -> list[Layout]:
+    """Return the alternatives that may decode a value, judging by its first byte and its tag."""
+    if _is_map(data):
+        forms: tuple[Form, ...] = Form.NAMED, Form.MODEL, Form.DICT
+    else:
+        forms = (Form.POSITIONAL, Form.ITEMS) if _is_array(data) else (Form.VALUE,)
+    return [each for each in alternatives if each.form in forms and not _has_other_tag(data, each)]
+
+
+def _has_rival(layout: Layout, alternatives: Sequence[Layout]) -> bool:
+    return any(each.form is layout.form and each != layout for each in alternatives)
+
+
+def _has_other_tag(data: bytes, layout: Layout) -> bool:
+    if layout.tag is None:
+        return False
+    if _is_array(data):
+        return [*map(bytes, _split_array(data)[:1])] != [encode(layout.tag)]
+    items = [*map(bytes, split_map(data) or ())]
+    tag = dict(zip(items[::2], items[1::2], strict=True)).get(encode(layout.tag_field))
+    return tag not in (None, encode(layout.tag))
+
+
+def _has_other_default(own: Part, accepted: Part) -> bool:
+    return bool(own.defaults) and set(own.defaults).isdisjoint(accepted.defaults)
+
+
+def _is_map(data: bytes) -> bool:
+    return data[0] >> 4 == 0x8 or data[0] in (0xDE, 0xDF)
+
+
+def _is_array(data: bytes) -> bool:
+    return data[0] >> 4 == 0x9 or data[0] in (0xDC, 0xDD)

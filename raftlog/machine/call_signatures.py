@@ -1,0 +1,192 @@
+"""Keeps a call whole when its caller's class differs from the class that runs it.
+
+A *signature* is a hash of a method's `Layout`. A caller declares the signature of each method that it calls, once per
+frame. If the class that will run the call has the same signature, nothing else happens. Otherwise the node rejects the
+call and sends its layout. The caller then rewrites the call with `Adaptation`, and declares the node's signature, or
+finds that the call has to wait for a deployment. So a rewritten call runs only under the layout that it was made for.
+
+Between its arrival and its log entry, a command keeps a signature that is not known to be right in the upper half of
+its `machine_version`. No entry has such a *stamp*.
+"""
+
+import copy
+from collections.abc import Iterable, Mapping
+from functools import cache, lru_cache
+from typing import Final
+
+import msgspec
+
+from raftlog.core.ids import Micros
+from raftlog.machine.call_errors import NOT_IN_FORCE
+from raftlog.machine.call_layout import Layout, UnknownPart, fit_call
+from raftlog.machine.method import ADAPTED, Call, declaration_of, read_call_name, signature_in
+from raftlog.machine.result import Kind, Result, UnknownCallRefusal, refusal
+from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.codec import array_head
+
+STAMP_SHIFT: Final = 32
+MAX_VERSION: Final = (1 << STAMP_SHIFT) - 1
+_SEVERAL: Final = 2
+"""Stands for the signatures of a frame that has calls of one method from several classes. No method has it."""
+_RETRY_AFTER: Final[Micros] = 100_000
+_MAX_DECLARATION_BYTES: Final = 1 << 20
+_MAX_CACHED_BYTES: Final = 4096
+_decode_declarations = msgspec.msgpack.Decoder(list[tuple[str, int]]).decode
+
+
+class Accepted(msgspec.Struct, frozen=True, array_like=True):
+    """What the class that runs a group's calls accepts for one method."""
+
+    layout: Layout | None
+    """None if the class has no method of that name."""
+    removed: tuple[str, ...] = ()
+    """The paths that an earlier code had (`raftlog.machine.call_history`)."""
+    methods: tuple[str, ...] = ()
+    """The names and aliases of all methods, if `layout` is None."""
+
+
+class SignatureRefusal(UnknownCallRefusal, frozen=True, array_like=True):
+    """The rejection of a call whose declared signature is not that of the class that would run the call."""
+
+    accepted: Accepted | None = None
+
+
+_decode_refusal = msgspec.msgpack.Decoder(SignatureRefusal).decode
+
+
+# -- callers
+
+
+def declare(methods: Iterable[Call | None]) -> bytes:
+    """Return the value of `ClientFrame.signatures` for calls of these methods. None stands for a raw call."""
+    rows = sorted([method.declaration for method in methods if method is not None])
+    return array_head(len(rows)) + b"".join(rows) if rows else b""
+
+
+def accepted_in(result: Result) -> Accepted | None:
+    """Return what the node accepts, if `result` rejects a call for its signature."""
+    return _decode_refusal(result.body).accepted if result.kind is Kind.FAILED else None
+
+
+class Adaptation:
+    """Rewrites the calls of a caller's `method` for a class that has rejected them.
+
+    Attributes:
+        method: stands in for the caller's method in the rewritten calls, and declares the right signature.
+    """
+
+    def __init__(self, method: Call, accepted: Accepted) -> None:
+        self._own = method
+        self._accepted = accepted
+        self._removed = frozenset(accepted.removed)
+        self._alias = next((name for name in method.ids if name in accepted.methods), None)
+        self.method = copy.copy(method)
+        if accepted.layout is not None:
+            signature = signature_in(accepted.layout)
+            is_equal = signature == method.signature_hash
+            name = str(accepted.layout.tag)
+            self.method.declaration = declaration_of(name, signature if is_equal else signature | ADAPTED)
+        elif self._alias is not None:
+            self.method.declaration = declaration_of(self._alias, method.signature_hash)
+
+    def rewrite(self, body: bytes) -> bytes | Result:
+        """Return a call of the caller's class in the accepted form, or the call's final result if it has none."""
+        own, layout = self._own, self._accepted.layout
+        if layout is None and self._alias is not None:
+            layout = msgspec.structs.replace(own.layout, tag=self._alias)
+        if layout is None:
+            kind, known = "query" if own.is_query else "command", ", ".join(self._accepted.methods) or "none"
+            return not_in_force(f"it has no {kind} {own.ids[0]!r}; it has: {known}")
+        try:
+            return fit_call(body, own.layout, layout, self._removed)
+        except UnknownPart as part:
+            return not_in_force(f"it cannot represent {part}")
+
+
+def not_in_force(problem: str) -> Result:
+    """Return the result of a call that only another class can run."""
+    reason = (
+        f"{NOT_IN_FORCE}{problem}. Nothing was applied: call again once the caller's class is deployed (see "
+        "`raftlog status`), or change the call"
+    )
+    return refusal(Kind.FAILED, reason, retry_after=_RETRY_AFTER)
+
+
+# -- nodes
+
+
+class Signatures:
+    """The signatures of one class, against which a node checks what callers declare."""
+
+    def __init__(self, machine: type[Machine]) -> None:
+        methods = machine_methods(machine).values()
+        self._calls = {name: method.call for method in methods for name in method.call.ids}
+        self._cached_foreign = lru_cache(256)(self._foreign)
+
+    def declaration(self) -> bytes:
+        """Return the signatures of all methods, in the form of `ClientFrame.signatures`."""
+        rows = [declaration_of(name, call.signature_hash) for name, call in self._calls.items()]
+        return array_head(len(rows)) + b"".join(rows)
+
+    def foreign(self, declarations: bytes) -> Mapping[str, int]:
+        """Return the declared signatures that this class does not have, by the name of their method."""
+        is_small = len(declarations) <= _MAX_CACHED_BYTES
+        return (self._cached_foreign if is_small else self._foreign)(declarations)
+
+    def _foreign(self, declarations: bytes) -> Mapping[str, int]:
+        return {
+            name: signature
+            for name, signature in declared(declarations).items()
+            if name not in self._calls or signature != self._calls[name].signature_hash
+        }
+
+    def rejection(self, body: bytes, signature: int, removed: Iterable[str]) -> Result | None:
+        """Return the rejection of a call with a declared signature, or None if the signature is this class's."""
+        name = name_in(body)
+        if (call := self._calls.get(name)) is None:
+            accepted = Accepted(None, methods=tuple(self._calls))
+        elif signature & ~ADAPTED == call.signature_hash:
+            return None
+        else:
+            paths = sorted(path for path in removed if path.startswith(f"{name}/"))
+            accepted = Accepted(msgspec.structs.replace(call.layout, tag=name), tuple(paths))
+        reason = f"{NOT_IN_FORCE}it has other arguments for {name!r:.100}. Nothing was applied: call again"
+        return Result(
+            Kind.FAILED, msgspec.msgpack.encode(SignatureRefusal(reason, None, _RETRY_AFTER, None, accepted))
+        )
+
+
+signatures_of = cache(Signatures)
+
+
+def declared(declarations: bytes) -> dict[str, int]:
+    """Return the signatures in the value of `ClientFrame.signatures`, by the name of their method.
+
+    Raises:
+        ValueError: the value is malformed.
+    """
+    if len(declarations) > _MAX_DECLARATION_BYTES:
+        raise ValueError(f"{len(declarations)} bytes are over the limit of {_MAX_DECLARATION_BYTES}")
+    signatures = dict[str, int]()
+    for name, signature in _decode_declarations(declarations):
+        if not _SEVERAL < signature < 1 << 31:
+            raise ValueError(f"{signature} is no signature")
+        earlier = signatures.get(name, signature)
+        signatures[name] = earlier | signature if earlier | ADAPTED == signature | ADAPTED else _SEVERAL
+    return signatures
+
+
+def check_declarations(declarations: bytes) -> None:
+    """Raise ValueError if the value of `ClientFrame.signatures` is malformed. Callers repeat few values."""
+    (_cached_declared if len(declarations) <= _MAX_CACHED_BYTES else declared)(declarations)
+
+
+_cached_declared = lru_cache(256)(declared)
+
+
+def name_in(body: bytes) -> str:
+    """Return the name of the method that `body` calls, without decoding the arguments; empty if there is none."""
+    try:
+        return read_call_name(body).wire_id
+    except (ValueError, RecursionError):
+        return ""

@@ -1,0 +1,205 @@
+"""`SignatureCheck`: lets a call run only under a class that keeps all that its caller has sent."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, TypeVar
+
+import msgspec
+from msgspec import Raw
+
+from raftlog.core.deployment import Deployment
+from raftlog.core.entry import Command
+from raftlog.core.raft import Raft
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.call_history import removed_paths
+from raftlog.machine.call_signatures import (
+    MAX_VERSION,
+    STAMP_SHIFT,
+    Signatures,
+    declared,
+    name_in,
+    not_in_force,
+    signatures_of,
+)
+from raftlog.machine.method import ADAPTED
+from raftlog.machine.result import Refusal, Result
+from raftlog.machine.state_kinds import unwrapped_class
+from raftlog.machine.state_machine import MACHINE
+from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
+from raftlog.machine.values.codec import array_head
+from raftlog.transport.client.frames import Query
+from raftlog.transport.peer.port import Forward
+
+_split_array = msgspec.msgpack.Decoder(list[Raw]).decode
+C = TypeVar("C", Command, Query)
+
+
+class SignatureCheck:
+    """Compares the signatures that one group's callers declare with those of the class that will run their calls.
+
+    `raftlog.machine.call_signatures` describes the protocol. A call without a declaration is not checked, so its
+    unknown fields are ignored: an earlier release or a program in another language has sent it.
+    """
+
+    def __init__(self, raft: Raft, applier: Applier, is_in_force: Callable[[], bool]) -> None:
+        """`is_in_force` returns whether the node's class is the one that will run new commands."""
+        self._raft = raft
+        self._applier = applier
+        self._is_in_force = is_in_force
+        self._is_typed = issubclass(unwrapped_class(applier.class_versions.newest), Machine)
+        self._deployment: Deployment | None = None
+        self._removed = frozenset[str]()
+        self._long_calls: dict[type, dict[bytes, int]] = {}
+
+    # -- on arrival
+
+    def stamp(self, commands: Sequence[Command], declarations: bytes) -> Sequence[Command]:
+        """Stamp the commands whose declared signature this node cannot confirm."""
+        self._read_history()
+        if not declarations:
+            return self._shortened(commands) if self._removed else commands
+        if not self._is_typed:
+            return commands
+        is_in_force = self._is_in_force()
+        if not (
+            foreign := signatures_of(self._class).foreign(declarations)
+            if is_in_force
+            else declared(declarations)
+        ):
+            return commands
+        return [
+            msgspec.structs.replace(
+                command, machine_version=signature << STAMP_SHIFT | command.machine_version
+            )
+            if command.machine == MACHINE
+            and 0 <= command.machine_version <= MAX_VERSION
+            and (signature := foreign.get(name_in(command.body)))
+            else command
+            for command in commands
+        ]
+
+    @cached_property
+    def own_declaration(self) -> bytes:
+        """The signatures of the node's class, against which the commands without a stamp were checked."""
+        newest = unwrapped_class(self._applier.class_versions.newest)
+        return signatures_of(newest).declaration() if issubclass(newest, Machine) else b""
+
+    @cached_property
+    def own_logic(self) -> int:
+        """The `Code.logic` of the node's class."""
+        return self._applier.gate.code.logic
+
+    def stamp_forwarded(self, commands: Sequence[Command], forward: Forward) -> Sequence[Command]:
+        """Stamp the commands that another node has checked against its own class, if a switch has replaced that.
+
+        Nodes with the same logic may differ for good, as in a default from a settings module.
+        """
+        logs_no_code = self._applier.gate.deployment is None and self._is_in_force()
+        if not forward.signatures or logs_no_code:
+            return self.stamp(commands, b"")
+        return commands if forward.logic == self.own_logic else self.stamp(commands, forward.signatures)
+
+    def checked_queries(
+        self, queries: Sequence[Query], declarations: bytes
+    ) -> tuple[Sequence[Query], dict[int, Result]]:
+        """Return the queries to run, and the rejections of some by position."""
+        self._read_history()
+        if not declarations:
+            return self._shortened(queries) if self._removed else queries, {}
+        running = unwrapped_class(type(self._applier.machine))
+        if not issubclass(running, Machine) or not (foreign := signatures_of(running).foreign(declarations)):
+            return queries, {}
+        rejections = {
+            position: self._rejection(signatures_of(running), query.body, signature, is_query=True)
+            for position, query in enumerate(queries)
+            if query.machine == MACHINE and (signature := foreign.get(name_in(query.body)))
+        }
+        return queries, {position: result for position, result in rejections.items() if result is not None}
+
+    # -- before the log
+
+    def rejections(self, commands: Sequence[Command]) -> Mapping[int, Result]:
+        """Return the rejections of stamped commands, by position."""
+        if not self._is_typed:
+            return {}
+        self._read_history()
+        signatures = signatures_of(self._class)
+        rejections = {
+            position: self._rejection(signatures, command.body, command.machine_version >> STAMP_SHIFT)
+            for position, command in enumerate(commands)
+            if command.machine == MACHINE and command.machine_version > MAX_VERSION
+        }
+        return {position: result for position, result in rejections.items() if result is not None}
+
+    def _rejection(
+        self, signatures: Signatures, body: bytes, signature: int, *, is_query: bool = False
+    ) -> Result | None:
+        rejection = signatures.rejection(body, signature, self._removed)
+        if rejection is not None or not signature & ADAPTED or (self._is_migrating and not is_query):
+            return rejection
+        # A value that only the caller's class has, such as a new enum member, must not use up an idempotency key.
+        call = Command(0, 0, 0, MACHINE, 1, body)
+        if (malformed := self._applier.checks.explain_rejection(call, is_query=is_query)) is None:
+            return None
+        reason = msgspec.msgpack.decode(malformed.body, type=Refusal).reason
+        return None if reason.startswith(INVALID_ARGUMENT) else not_in_force(reason)
+
+    @property
+    def _is_migrating(self) -> bool:
+        return self._applier.versions.command_version < self._raft.state.membership.versions.command_version
+
+    @property
+    def _class(self) -> Any:
+        """The class that will run new commands, which may be a predecessor."""
+        applier = self._applier
+        if not self._is_migrating:
+            return unwrapped_class(type(applier.machine))
+        return unwrapped_class(
+            applier.class_versions.class_at(self._raft.state.membership.versions.command_version)
+        )
+
+    # -- removed parameters
+
+    def _read_history(self) -> None:
+        if (deployment := self._applier.gate.deployment) is not self._deployment:
+            self._deployment, self._removed = deployment, removed_paths(deployment)
+            self._long_calls.clear()
+
+    def _long_calls_of(self, machine: type[Machine]) -> Mapping[bytes, int]:
+        """Return the start of each call with removed last parameters, and the number of parameters that remain."""
+        if (starts := self._long_calls.get(machine)) is None:
+            starts = self._long_calls[machine] = {}
+            for call in (method.call for method in machine_methods(machine).values()):
+                for name in call.ids:
+                    length = len(call.names) + 1
+                    while f"{name}/{length}" in self._removed:
+                        length += 1
+                        starts[array_head(length) + msgspec.msgpack.encode(name)] = len(call.names)
+        return starts
+
+    def _shortened(self, calls: Sequence[C]) -> Sequence[C]:
+        """Drop the last parameters that a deployment has removed, for callers that cannot do that themselves."""
+        if not self._is_in_force() or not (counts := self._long_calls_of(self._class)):
+            return calls
+        starts = tuple(counts)
+        return [
+            msgspec.structs.replace(call, body=_shortened_body(call.body, counts))
+            if call.body.startswith(starts) and call.machine == MACHINE
+            else call
+            for call in calls
+        ]
+
+
+def _shortened_body(body: bytes, counts: Mapping[bytes, int]) -> bytes:
+    count = next(count for start, count in counts.items() if body.startswith(start))
+    try:
+        return msgspec.msgpack.encode(_split_array(body)[: count + 1])
+    except (ValueError, RecursionError):
+        return body
+
+
+def without_stamp(command: Command) -> Command:
+    """Return a command with the version that its caller has sent."""
+    if command.machine_version <= MAX_VERSION or command.machine != MACHINE:
+        return command
+    return msgspec.structs.replace(command, machine_version=command.machine_version & MAX_VERSION)

@@ -1,0 +1,309 @@
+"""Callers with any class reach nodes with any code in force, and no acknowledged call loses a part."""
+
+import asyncio
+import enum
+import json
+from dataclasses import asdict, dataclass
+from random import Random
+from typing import Any
+
+import msgspec
+import pytest
+
+from raftlog import BadCommand, CallFailed, Machine, command, encode_call, query
+from raftlog.core.ids import META_GROUP
+from raftlog.machine.call_signatures import signatures_of
+from raftlog.machine.result import Kind
+from raftlog.pb import client_pb2 as pb
+from raftlog.server.address import Address
+from raftlog.server.front_end.own_node import OwnNode
+from raftlog.server.services.unary import answer_call
+from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
+from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
+from tests.support.polling import until
+
+
+class OldWay(enum.Enum):
+    CASH = "cash"
+
+
+class NewWay(enum.Enum):
+    CASH = "cash"
+    CARD = "card"
+
+
+@dataclass
+class OldPayment:
+    id: int
+    way: OldWay = OldWay.CASH
+    memo: str = ""
+
+
+@dataclass
+class NewPayment:
+    id: int
+    way: NewWay = NewWay.CASH
+    currency: str = "EUR"
+
+
+class Base(Machine):
+    name = "Till"
+    seen: dict[int, dict[str, str]]
+
+    def __init__(self) -> None:
+        self.seen = {}
+
+
+def as_seen(payment: Any, **others: str) -> dict[str, str]:
+    fields = {name: value for name, value in asdict(payment).items() if name != "id"}
+    return fields | {"way": payment.way.value} | others
+
+
+class Old(Base):
+    name = "Till"
+
+    @command
+    def pay(self, payments: list[OldPayment]) -> dict[str, str]:
+        return self.seen.setdefault(payments[0].id, as_seen(payments[0]))
+
+    @query
+    def quote(self, payments: list[OldPayment]) -> dict[str, str]:
+        return as_seen(payments[0])
+
+    @command
+    def close(self, day: int, note: str = "") -> int:
+        return day
+
+
+class New(Base):
+    """Removes `memo` and `note`, and adds a field, a parameter, an enum member and a method."""
+
+    name = "Till"
+
+    @command
+    def pay(self, payments: list[NewPayment], tip: str = "none") -> dict[str, str]:
+        return self.seen.setdefault(payments[0].id, as_seen(payments[0], tip=tip))
+
+    @query
+    def quote(self, payments: list[NewPayment], tip: str = "none") -> dict[str, str]:
+        return as_seen(payments[0], tip=tip)
+
+    @command
+    def close(self, day: int) -> int:
+        return day
+
+    @command
+    def refund(self, id: int) -> int:
+        return id
+
+
+class Generous(New):
+    """Has another default for the parameter that `Old` lacks."""
+
+    name = "Till"
+
+    @command
+    def pay(self, payments: list[NewPayment], tip: str = "large") -> dict[str, str]:
+        return super().pay(payments, tip)
+
+
+DEFAULTS = {Old: {"way": "cash", "memo": ""}, New: {"way": "cash", "currency": "EUR", "tip": "none"}}
+OTHER_VALUES = {Old: {"memo": "thanks"}, New: {"way": "card", "currency": "JPY", "tip": "small"}}
+
+
+def expected(caller: type, in_force: type, given: dict[str, str]) -> dict[str, str] | None:
+    """The model: what the code in force sees of a call, or None if the call must fail."""
+    if caller is New and in_force is Old and given:
+        return None
+    return {name: given.get(name, default) for name, default in DEFAULTS[in_force].items()}
+
+
+def arguments_of(caller: type, id: int, given: dict[str, str]) -> tuple[Any, ...]:
+    values = DEFAULTS[caller] | given
+    if caller is Old:
+        return ([OldPayment(id, OldWay(values["way"]), values["memo"])],)
+    return [NewPayment(id, NewWay(values["way"]), values["currency"])], values["tip"]
+
+
+async def through_unary(host, method, arguments) -> Any:
+    named = dict(zip(method.call.names, msgspec.to_builtins(arguments), strict=True))
+    request = pb.CallRequest(json=pb.JsonCall(method=method.name, arguments=json.dumps(named)))
+    dispatcher = host.server.context.dispatcher
+    answer = await answer_call(dispatcher, class_of(host), request.SerializeToString(), None)
+    if (reply := pb.CallReply.FromString(answer)).outcome == pb.OUTCOME_OK:
+        return json.loads(reply.result_json)
+    assert (reply.outcome, reply.may_retry) == (pb.OUTCOME_FAILED, True), reply
+    raise CallFailed(reply.reason)
+
+
+def class_of(host) -> type:
+    return host.node.machines.class_of(META_GROUP)
+
+
+async def through_front_end(host, method, arguments) -> Any:
+    node = OwnNode(host.server.context, lambda: host.node, Address(host.name, 3))
+    return await node.call(0, method, *arguments)
+
+
+async def check_calls(world, random: Random, in_force: type, ids) -> None:
+    """Send calls of both classes through each entrance of each node, and compare them with the model."""
+    for host in world.hosts:
+        async with client_of(world, "caller", [host], follow=False) as client:
+
+            async def through_client(host, method, arguments) -> Any:
+                return await client.call(method, *arguments)
+
+            async def with_key(host, method, arguments) -> Any:
+                return await client.options(idempotency_key=str(arguments)).call(method, *arguments)
+
+            async def with_position(host, method, arguments) -> Any:
+                if method.call.is_query:
+                    return (await client.call_with_position(method, *arguments))[0]
+                return await client.call(method, *arguments)
+
+            async def check(caller, entrance, name: str, given: dict[str, str], host=host) -> None:
+                id, want = next(ids), expected(caller, in_force, given)
+                try:
+                    got = await entrance(host, getattr(caller, name), arguments_of(caller, id, given))
+                except CallFailed as error:
+                    assert "the class in force differs" in str(error)
+                    got = None
+                assert got == want, (caller, in_force, host.name, entrance, name, given)
+                if name == "pay":
+                    assert machine_of(leader_of(world)).seen.get(id) == want
+
+            ways = [(caller, way) for caller in (Old, New) for way in (through_client, with_key, with_position)]
+            ways += [(class_of(host), way) for way in (through_unary, through_front_end)]
+            calls = [
+                (caller, way, name, given)
+                for caller, way in ways
+                for name in ("pay", "quote")
+                for given in ({}, dict([random.choice(sorted(OTHER_VALUES[caller].items()))]))
+            ]
+            random.shuffle(calls)
+            while calls:  # concurrent calls share their frames
+                count = random.randint(1, 6)
+                await asyncio.gather(*(check(*call) for call in calls[:count]))
+                del calls[:count]
+
+
+def run(scenario, seed: int = 1) -> None:
+    async def begin(world) -> None:
+        await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+        await scenario(world)
+
+    run_cluster(begin, machine=Old, seed=seed)
+
+
+async def deploy(world, machine: type) -> None:
+    await restart(world, machine, *followers_of(world), leader_of(world))
+    await wait_until_in_force(*world.hosts)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_every_class_and_entrance_at_each_step_of_a_deployment_and_of_going_back(seed: int) -> None:
+    async def scenario(world) -> None:
+        random, ids = Random(seed), iter(range(10**6))
+        await check_calls(world, random, Old, ids)
+        for before, after in ((Old, New), (New, Old)):
+            first, second, last = *followers_of(world), leader_of(world)
+            await restart(world, after, first)
+            await check_calls(world, random, before, ids)
+            await restart(world, after, second)
+            await wait_until_in_force(first, second)
+            await check_calls(world, random, after, ids)
+            await restart(world, after, last)
+            await wait_until_in_force(last)
+
+    run(scenario, seed)
+
+
+def test_the_same_calls_succeed_once_their_class_is_deployed() -> None:
+    async def scenario(world) -> None:
+        async with client_of(world, "caller", deadline=30) as client:
+            card, yen = (client.options(idempotency_key=key) for key in ("card", "yen"))
+            calls = {
+                "no command 'refund'": lambda: client.call(New.refund, 1),
+                "'card'": lambda: card.call(New.pay, [NewPayment(1, NewWay.CARD)]),
+                "`payments.currency`": lambda: yen.call(New.pay, [NewPayment(2, currency="JPY")]),
+                "`tip`": lambda: client.call(New.quote, [NewPayment(3)], "small"),
+            }
+            for part, call in calls.items():
+                with pytest.raises(BadCommand, match=f"{part}.*call again once") as caught:
+                    await call()
+                assert caught.value.refusal.retry_after
+            await deploy(world, New)
+            refund, by_card, in_yen, quote = [await call() for call in calls.values()]
+        assert (refund, by_card["way"], in_yen["currency"], quote["tip"]) == (1, "card", "JPY", "small")
+
+    run(scenario)
+
+
+def test_an_argument_that_was_left_out_for_old_code_does_not_get_the_default_of_later_code() -> None:
+    async def scenario(world) -> None:
+        async with client_of(world, "caller", deadline=30) as client:
+            assert "tip" not in await client.call(New.pay, [NewPayment(1)])
+            await deploy(world, Generous)
+            assert (await client.call(New.pay, [NewPayment(2)]))["tip"] == "none"
+            assert (await client.call(Old.pay, [OldPayment(3)]))["tip"] == "large"
+
+    run(scenario)
+
+
+def test_a_pipeline_of_a_newer_class_keeps_its_order() -> None:
+    async def scenario(world) -> None:
+        async with client_of(world, "caller") as client, client.pipeline() as pipeline:
+            await asyncio.gather(*(pipeline.call(New.pay, [NewPayment(id)]) for id in range(20)))
+        assert list(machine_of(leader_of(world)).seen) == list(range(20))
+
+    run(scenario)
+
+
+def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_parameters() -> None:
+    async def scenario(world) -> None:
+        close = encode_call(Old.close, 7, "late")
+        await deploy(world, New)
+        for host in world.hosts:
+            async with client_of(world, "caller", [host], follow=False) as client:
+                traced = msgspec.msgpack.encode(["pay", [{"id": 1, "memo": "x", "trace": 5}]])
+                assert (await client.execute(traced)).kind is Kind.OK
+                assert (await client.execute(close)).body == b"\x07"
+                assert await client.call(Old.close, 7, "late") == 7
+                unknown = msgspec.msgpack.encode(["close", 7, "late", "more"])
+                assert (await client.execute(unknown)).kind is Kind.BAD_COMMAND
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_commands_that_wait_during_a_switch_back_lose_no_field(seed: int) -> None:
+    async def pay_until_rejected(world, host, ids) -> None:
+        async with client_of(world, f"caller-{host.name}", [host], follow=False, deadline=30) as client:
+            with pytest.raises(BadCommand, match="currency"):
+                while True:
+                    seen = await client.call(New.pay, [NewPayment(next(ids), currency="JPY")])
+                    assert seen.get("currency") == "JPY"
+
+    async def scenario(world) -> None:
+        await deploy(world, New)
+        first, second, last = *followers_of(world), leader_of(world)
+        await restart(world, Old, first)
+        await second.stop()
+        ids = iter(range(10**6))
+        await asyncio.gather(
+            second.start(), *(pay_until_rejected(world, host, ids) for host in (first, last))
+        )
+
+    run(scenario, seed)
+
+
+def test_nodes_whose_defaults_differ_for_good_serve_all_callers() -> None:
+    async def scenario(world) -> None:
+        follower = followers_of(world)[0]
+        check = follower.node.replica(META_GROUP).signatures
+        check.own_declaration = signatures_of(New).declaration()
+        async with client_of(world, "caller", [follower], follow=False) as client:
+            assert (await client.execute(encode_call(Old.pay, [OldPayment(1)]))).kind is Kind.OK
+            assert await client.call(Old.close, 7) == 7
+
+    run(scenario)
