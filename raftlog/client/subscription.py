@@ -243,7 +243,7 @@ class Subscription(Generic[E]):
         while not self._received:
             await self._receive()
         row = self._received.popleft()
-        event = self._decoders[row.kind](row.body)
+        event = self._decode(row)
         self._at, self._position = row.position, row.next if self._received else self._next
         return event
 
@@ -260,11 +260,20 @@ class Subscription(Generic[E]):
         """
         if not self._received:
             await self._receive()
-        events = tuple(self._decoders[row.kind](row.body) for row in self._received)
+        events = tuple(map(self._decode, self._received))
         positions = tuple(row.position.in_history(self._history) for row in self._received)
         self._received.clear()
         self._position = self._next
         return Batch(events, positions, self.position)
+
+    def _decode(self, row: Emitted) -> E:
+        try:
+            return self._decoders[row.kind](row.body)
+        except msgspec.ValidationError as error:
+            raise msgspec.ValidationError(
+                f"the event {row.kind} at {row.position} does not match the subscriber's class: {error}. Subscribe "
+                "from that position with the version of the class that has emitted the event"
+            ) from None
 
     async def close(self) -> None:
         """End the subscription. A task that is waiting for an event stops iterating."""

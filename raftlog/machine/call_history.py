@@ -29,6 +29,8 @@ class _History(msgspec.Struct):
     """The paths of the code in force (`raftlog.machine.call_layout`)."""
     codes: list[tuple[str, list[str]]] = []
     """The codes that lead to the code in force, oldest first, each with the paths that it has removed."""
+    signatures: dict[str, int] = {}
+    """The signatures of the code in force, by the names and aliases of its methods."""
 
 
 def call_history(
@@ -52,13 +54,19 @@ def call_history(
         codes = [*history.codes, (own, sorted(removed))]
     if len(codes) > _MAX_CODES:
         codes[:2] = [(codes[1][0], sorted({*codes[0][1], *codes[1][1]}))]
-    return ((_LABEL, (("", msgspec.json.encode(_History(sorted(paths), codes)).decode()),)),)
+    history = _History(sorted(paths), codes, {name: call.signature_hash for name, call in calls.items()})
+    return ((_LABEL, (("", msgspec.json.encode(history).decode()),)),)
 
 
 def removed_paths(deployment: Deployment | None) -> frozenset[str]:
     """Return the paths that the calls of an earlier code had, and those of the code in force lack."""
     history = _history_in(deployment) or _History()
     return frozenset(path for _, removed in history.codes for path in removed).difference(history.paths)
+
+
+def signature_in_force(deployment: Deployment | None, name: str) -> int | None:
+    """Return the signature of a method in the code in force; None if there is no such method, or no history."""
+    return (_history_in(deployment) or _History()).signatures.get(name)
 
 
 def _history_in(deployment: Deployment | None) -> _History | None:
@@ -84,6 +92,6 @@ def _catalog_paths(catalog: bytes) -> set[str]:
             path
             for name, shapes in decode_catalog(catalog).items()
             for position, shape in enumerate(shapes, 1)
-            for path in fields(shape, f"{name}/{position}")
+            for path in (f"{name}/{position}", *fields(shape, f"{name}/{position}"))
         }
     return set()

@@ -197,8 +197,16 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
         name = split_call(body)[0]
         matches = (candidate for candidate in (*errors, *subclasses_of(errors)) if candidate.__name__ == name)
         if (error := next(matches, None)) is None:
-            raise ValueError(f"{where} declares no error {name!r}")
-        return (encodings.get(error) or _ErrorEncoding(error)).read(body)
+            raise ValueError(
+                f"{where} declares no error {name!r}, with which the nodes' class has rejected the call: upgrade the "
+                "caller's class"
+            )
+        try:
+            return (encodings.get(error) or _ErrorEncoding(error)).read(body)
+        except msgspec.ValidationError as mismatch:
+            raise msgspec.ValidationError(
+                f"{where} was rejected with {name}, whose fields differ in the nodes' class: {mismatch}"
+            ) from None
 
     return read
 

@@ -447,7 +447,8 @@ class Call:
     def result_mismatch_error(self, error: ValueError) -> Exception:
         """Return the exception for a result that does not match the method's return annotation."""
         return msgspec.ValidationError(
-            f"{self.where} has run, and answered what its annotation does not promise: {error}"
+            f"{self.where} has run, and answered what its annotation does not promise: {error}. If the nodes have "
+            "another version of the class, use that version"
         )
 
     def encode(self, *args: Any, **kwargs: Any) -> bytes:

@@ -160,6 +160,13 @@ class SignatureCheck:
 
     # -- removed parameters
 
+    @property
+    def removed(self) -> frozenset[str]:
+        """The paths that deployments have removed; empty unless the node's newest class runs new commands."""
+        self._read_history()
+        is_newest = self._class is unwrapped_class(self._applier.class_versions.newest)
+        return self._removed if is_newest and self._is_in_force() else frozenset()
+
     def _read_history(self) -> None:
         if (deployment := self._applier.gate.deployment) is not self._deployment:
             self._deployment, self._removed = deployment, removed_paths(deployment)

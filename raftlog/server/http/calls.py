@@ -1,6 +1,6 @@
 """The routes that call a state machine's method: `POST /v1/METHOD`, and the older `POST /call/METHOD`."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -54,8 +54,8 @@ from raftlog.server.services.failures import (
     partial_failure,
     user_code,
 )
+from raftlog.server.services.json_arguments import read_json, reject_unless_in_force
 from raftlog.server.services.routing import match_method, methods_of
-from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import printable
 
 
@@ -71,7 +71,7 @@ def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
         check_query(request, CALL_PARAMETERS)
         try:
             with user_code(FailureKind.INVALID, method.call.where, passes=(BadJson,)):
-                arguments = await thread_if_large(len(content), lambda: read_arguments(method, content))
+                arguments = await _read_arguments(machine, method, content, read_arguments)
         except BadJson as error:
             raise HttpRefused(400, f"{method.call.where}: {error}", fields={"path": error.path}) from None
         if all_shards:
@@ -155,11 +155,27 @@ async def _read_call(
     raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
     if (method := (methods := methods_of(machine.kind)).get(name)) is None:
         known = ", ".join(dict.fromkeys(method.name for method in methods.values())) or "none"
-        raise HttpRefused(404, f"{machine.kind.name} has no method {name}; it has: {known}")
+        problem = f"{machine.kind.name} has no method {name}; it has: {known}"
+        try:
+            reject_unless_in_force(machine.dispatcher.node, machine.running, name, None, problem)
+        except CallFailure as failure:
+            raise HttpRefused.of(failure) from None
+        raise HttpRefused(404, problem)
     raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
     if not is_query(method):
         reject_preconditions(request)
     return machine, method, content
+
+
+async def _read_arguments(
+    machine: TargetMachine,
+    method: Method[..., ..., Any],
+    content: bytes,
+    read: Callable[[Method[..., ..., Any], bytes], tuple[Any, ...]],
+) -> tuple[Any, ...]:
+    return await read_json(
+        machine.dispatcher.node, machine.running, method.call, content, partial(read, method)
+    )
 
 
 async def _call(
@@ -167,7 +183,7 @@ async def _call(
 ) -> web.Response:
     with user_code(FailureKind.INVALID, method.call.where):
         try:
-            arguments = await thread_if_large(len(content), lambda: decode_arguments(method, content))
+            arguments = await _read_arguments(machine, method, content, decode_arguments)
         except (TypeError, ValueError) as error:
             raise CallFailure(FailureKind.INVALID, str(error)) from None
     value = await dispatch(request, machine, CallOptions.of(request), method, arguments)

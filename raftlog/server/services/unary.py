@@ -35,6 +35,7 @@ from raftlog.server.services.failures import (
     partial_failure,
     user_code,
 )
+from raftlog.server.services.json_arguments import read_json, reject_unless_in_force
 from raftlog.server.services.responses import too_large
 from raftlog.server.services.routing import (
     RunningMachine,
@@ -124,12 +125,10 @@ async def _answer(
             raise CallRefused(Code.INVALID_ARGUMENT, reason)
         message.method = call.method
     machine = _machine(node, first, message)
-    method = _method(machine, message)
+    method = _method(node, machine, message)
     text = call.SerializeToString() or message.arguments_json.encode()
     dispatcher.admit_json(text)
-    body = (
-        message.body if method is None else await thread_if_large(len(text), partial(_body, method, message))
-    )
+    body = message.body if method is None else await _body(node, machine, method, message)
     query = message.query if method is None else is_query(method)
     has_key = message.client_id >= FIRST_KEY_ID
     answered_below = message.answered_below if has_key else min(message.answered_below, message.sequence)
@@ -216,7 +215,7 @@ def _methods(node: Node, name: str, permit: Permit | None) -> list[pb.MethodInfo
     return methods
 
 
-def _method(machine: RunningMachine, request: pb.CallRequest) -> Method[..., ..., Any] | None:
+def _method(node: Node, machine: RunningMachine, request: pb.CallRequest) -> Method[..., ..., Any] | None:
     """Return the method that a request names, or None if the request has an encoded body."""
     if not request.method:
         if not request.body:
@@ -232,20 +231,27 @@ def _method(machine: RunningMachine, request: pb.CallRequest) -> Method[..., ...
     try:
         return method_named(machine.kind, request.method)
     except ArgumentsRefused as error:
+        reject_unless_in_force(node, machine, request.method, None, str(error))
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
 
 
-def _body(method: Method[..., ..., Any], request: pb.CallRequest) -> bytes:
+async def _body(
+    node: Node, machine: RunningMachine, method: Method[..., ..., Any], request: pb.CallRequest
+) -> bytes:
     """Encode the call that a request gives as JSON or as words."""
+
+    def encode(content: bytes) -> bytes:
+        if not request.HasField("json"):
+            return method.call.encode(*decode_arguments(method, content))
+        words = request.json.words
+        return method.call.encode(*(read_words(method, words) if words else read_arguments(method, content)))
+
+    text = request.json.arguments if request.HasField("json") else request.arguments_json
+    # Words have no fields to remove, but their size decides whether a thread reads them.
+    given = b" ".join(request.json.words) or text.encode()
     with user_code(FailureKind.INVALID, method.call.where):
         try:
-            if not request.HasField("json"):
-                arguments: Sequence[object] = decode_arguments(method, request.arguments_json.encode())
-            elif request.json.words:
-                arguments = read_words(method, request.json.words)
-            else:
-                arguments = read_arguments(method, request.json.arguments.encode())
-            return method.call.encode(*arguments)
+            return await read_json(node, machine, method.call, given, encode)
         except (TypeError, ValueError) as error:
             advice = f"; the method is {signature_of(method)}" if request.HasField("json") else ""
             raise CallFailure(FailureKind.INVALID, f"{error}{advice}") from None

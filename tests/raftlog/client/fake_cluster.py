@@ -22,7 +22,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.server.services import Service
 from raftlog.testing.loop import run
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import NodeFrame
+from raftlog.transport.client.frames import NodeFrame, Query
 from raftlog.transport.client.link import Link, LinkBroken, Purpose
 from tests.raftlog.server.services.memory_link import MemoryConnection
 from tests.support.scenarios import simulated
@@ -160,6 +160,12 @@ class FakeNode:
 
     def no_group_reply(self, group: GroupId, *, expected: bool) -> Result:
         return refusal(Kind.FAILED, f"this node has no group {group}")
+
+    def stamp(self, group: GroupId, commands: Sequence[Command], signatures: bytes) -> Sequence[Command]:
+        return commands
+
+    def check_queries(self, group: GroupId, queries: Sequence[Query], signatures: bytes) -> tuple[Any, Any]:
+        return queries, {}
 
     def rejections(self, group: GroupId, commands: Sequence[Command]) -> dict[int, Result]:
         return {}

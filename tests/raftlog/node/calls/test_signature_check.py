@@ -11,13 +11,14 @@ import msgspec
 import pytest
 
 from raftlog import BadCommand, CallFailed, Machine, command, encode_call, query
+from raftlog.client import Ok
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_signatures import signatures_of
 from raftlog.machine.result import Kind
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.address import Address
 from raftlog.server.front_end.own_node import OwnNode
-from raftlog.server.services.unary import answer_call
+from raftlog.server.services.unary import CallRefused, Code, answer_call
 from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
 from tests.support.polling import until
@@ -166,13 +167,14 @@ async def check_calls(world, random: Random, in_force: type, ids) -> None:
                 try:
                     got = await entrance(host, getattr(caller, name), arguments_of(caller, id, given))
                 except CallFailed as error:
-                    assert "the class in force differs" in str(error)
-                    got = None
+                    got = None if "the class in force differs" in str(error) else error
                 assert got == want, (caller, in_force, host.name, entrance, name, given)
                 if name == "pay":
                     assert machine_of(leader_of(world)).seen.get(id) == want
 
-            ways = [(caller, way) for caller in (Old, New) for way in (through_client, with_key, with_position)]
+            ways = [
+                (caller, way) for caller in (Old, New) for way in (through_client, with_key, with_position)
+            ]
             ways += [(class_of(host), way) for way in (through_unary, through_front_end)]
             calls = [
                 (caller, way, name, given)
@@ -200,6 +202,7 @@ async def deploy(world, machine: type) -> None:
     await wait_until_in_force(*world.hosts)
 
 
+@pytest.mark.medium
 @pytest.mark.parametrize("seed", [1, 2])
 def test_every_class_and_entrance_at_each_step_of_a_deployment_and_of_going_back(seed: int) -> None:
     async def scenario(world) -> None:
@@ -279,10 +282,11 @@ def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_paramet
 def test_commands_that_wait_during_a_switch_back_lose_no_field(seed: int) -> None:
     async def pay_until_rejected(world, host, ids) -> None:
         async with client_of(world, f"caller-{host.name}", [host], follow=False, deadline=30) as client:
-            with pytest.raises(BadCommand, match="currency"):
-                while True:
-                    seen = await client.call(New.pay, [NewPayment(next(ids), currency="JPY")])
-                    assert seen.get("currency") == "JPY"
+            while isinstance(
+                paid := await client.outcome(New.pay, [NewPayment(next(ids), currency="JPY")]), Ok
+            ):
+                assert paid.value.get("currency") == "JPY"
+        assert "`payments.currency`" in str(paid)
 
     async def scenario(world) -> None:
         await deploy(world, New)
@@ -295,6 +299,37 @@ def test_commands_that_wait_during_a_switch_back_lose_no_field(seed: int) -> Non
         )
 
     run(scenario, seed)
+
+
+def test_json_may_have_removed_parts_and_a_standby_does_not_reject_for_good_what_the_code_in_force_has() -> (
+    None
+):
+    async def send(host, method: str, **arguments: Any) -> Any:
+        request = pb.CallRequest(json=pb.JsonCall(method=method, arguments=json.dumps(arguments)))
+        try:
+            answer = await answer_call(
+                host.server.context.dispatcher, class_of(host), request.SerializeToString(), None
+            )
+        except CallRefused as refusal:
+            return refusal.code
+        return json.loads(pb.CallReply.FromString(answer).result_json)
+
+    async def scenario(world) -> None:
+        first, second, last = *followers_of(world), leader_of(world)
+        with_memo, retry, invalid = [{"id": 1, "memo": "x"}], Code.FAILED_PRECONDITION, Code.INVALID_ARGUMENT
+        await restart(world, New, first)
+        assert await send(first, "quote", payments=with_memo) is retry
+        assert await send(first, "misspelt") is invalid
+        await restart(world, New, second)
+        await wait_until_in_force(first, second)
+        await until(lambda: deployer_of(last).standby and deployer_of(last).deployment.names, 30)
+        assert await send(last, "quote", payments=[{"id": 1, "currency": "JPY"}]) is retry
+        assert await send(last, "refund", id=1) is retry
+        assert await send(first, "quote", payments=with_memo) == DEFAULTS[New]
+        assert await send(first, "close", day=7, note="late") == 7
+        assert await send(first, "quote", payments=[{"id": 1, "memo": "x", "misspelt": 1}]) is invalid
+
+    run(scenario)
 
 
 def test_nodes_whose_defaults_differ_for_good_serve_all_callers() -> None:

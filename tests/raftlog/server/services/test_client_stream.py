@@ -54,6 +54,12 @@ class Node:
     def no_group_reply(self, group: GroupId, *, expected: bool) -> Result:
         return refusal(Kind.FAILED, f"this node has no group {group}")
 
+    def stamp(self, group: GroupId, commands: Sequence[Command], signatures: bytes) -> Sequence[Command]:
+        return commands
+
+    def check_queries(self, group: GroupId, queries: Sequence, signatures: bytes) -> tuple[Sequence, dict]:
+        return queries, {}
+
     def rejections(self, group: GroupId, commands: Sequence[Command]) -> dict[int, Result]:
         return {
             at: refusal(Kind.BAD_COMMAND, "it is bad")

@@ -1,0 +1,45 @@
+"""Switches remember what they have removed from calls."""
+
+from dataclasses import make_dataclass
+
+from raftlog import Machine, command
+from raftlog.core.deployment import Deployment
+from raftlog.machine.call_history import call_history, removed_paths
+from raftlog.machine.command_catalog import encode_catalog
+from tests.support.codes import code_named
+
+
+def till_with(fields: str) -> type[Machine]:
+    payment = make_dataclass("Payment", [(name, int, 0) for name in fields])
+
+    class Till(Machine):
+        @command
+        def pay(self, payments: list[payment]) -> None: ...
+
+    return Till
+
+
+def removed_after(*codes: str, catalog: bytes = b"") -> str:
+    """Deploy codes whose names list their fields, before an optional dash, and return the removed fields."""
+    deployment = None
+    for name in codes:
+        code = code_named(name)
+        names = call_history(till_with(name.partition("-")[0]), code, deployment, catalog)
+        deployment = Deployment(code, 1, 0, names=names)
+    return "".join(sorted(path.removeprefix("pay/1.") for path in removed_paths(deployment)))
+
+
+def test_a_field_stays_removed_until_a_code_has_it_again() -> None:
+    assert removed_after("abc", "ab", "a", "ad") == "bc"
+    assert removed_after("abc", "a", "ac") == "b"
+    assert removed_after("ab", *(f"a-{number}" for number in range(110))) == "b"
+
+
+def test_going_back_removes_no_field() -> None:
+    assert removed_after("a", "ab", "a") == ""
+    assert removed_after("a", "ab", "a-2") == "b"
+    assert removed_after("ac", "a", "ab", "abd", "a") == "c"
+
+
+def test_the_catalog_stands_in_for_a_code_without_a_history() -> None:
+    assert removed_after("a", catalog=encode_catalog(till_with("ab"))) == "b"
