@@ -16,7 +16,6 @@ from raftlog.machine.call_history import signature_in_force
 from raftlog.machine.call_layout import Form, Layout
 from raftlog.machine.method import Call
 from raftlog.node import Node
-from raftlog.node.replica import Replica
 from raftlog.server.services.failures import CallFailure, FailureKind
 from raftlog.server.services.routing import RunningMachine
 from raftlog.util.event_loop import thread_if_large
@@ -39,9 +38,11 @@ async def read_json(
     except (ValueError, TypeError) as error:
         reject_unless_in_force(node, machine, call.ids[0], call, f"{call.where}: {error}")
         # A shard that has yet to switch would keep the field.
-        replicas = _replicas(node, machine)
-        if len(replicas) < max(machine.shards, 1) or not (
-            removed := frozenset.intersection(*(replica.signatures.removed for replica in replicas))
+        groups = _groups(machine)
+        if not all(map(node.serves, groups)):
+            raise
+        if not (
+            removed := frozenset.intersection(*(node.replica(each).signatures.removed for each in groups))
         ):
             raise
     shorten = partial(_without, removed, content, [call.layout], call.ids[0])
@@ -55,9 +56,9 @@ def reject_unless_in_force(
 
     `own` is the method called `name` in the node's class, if there is one.
     """
-    for replica in _replicas(node, machine):
-        if node.stands_by(replica.group):
-            signature = signature_in_force(replica.deployer.deployment, name)
+    for group in _groups(machine):
+        if node.stands_by(group):
+            signature = signature_in_force(node.replica(group).deployer.deployment, name)
             if signature is not None and (own is None or signature != own.signature_hash):
                 raise CallFailure(
                     FailureKind.UNAVAILABLE,
@@ -66,9 +67,8 @@ def reject_unless_in_force(
                 )
 
 
-def _replicas(node: Node, machine: RunningMachine) -> list[Replica]:
-    groups = (GroupId(machine.group + shard) for shard in range(max(machine.shards, 1)))
-    return [node.replica(group) for group in groups if node.serves(group)]
+def _groups(machine: RunningMachine) -> list[GroupId]:
+    return [GroupId(machine.group + shard) for shard in range(max(machine.shards, 1))]
 
 
 def _without(removed: Collection[str], content: bytes, layouts: Sequence[Layout], path: str) -> bytes:
