@@ -149,7 +149,7 @@ class Calls:
             MachineError: the state machine raised this declared error, and changed nothing.
             MachineFault: the method failed unexpectedly, in the same way on all replicas.
             CallFailed: the call definitely did not take effect. The subclass `BadCommand` means that the nodes'
-                class has no such method, or that an argument does not have the annotated type.
+                class has no such method, or cannot represent an argument, such as a field that is not deployed yet.
             CallUnknown: the command may have taken effect, or may still do so. Queries never raise this error.
             TypeError: arguments are missing, surplus or cannot be encoded. Nothing was sent.
             ValueError: the result does not match the method's annotation.

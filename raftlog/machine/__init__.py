@@ -19,6 +19,7 @@ Encoding calls:
 - `json_form`, `json_calls`: values and calls as JSON with names, for callers in other languages.
 - `serialization`, `values`, `invalid_defaults`: which types are allowed, and their deterministic encoding.
 - `command_catalog`: the commands that a class knows, for rolling upgrades.
+- `call_signatures`, `call_layout`, `call_history`: keep a call whole under a class that differs from its caller's.
 - `shard_key`, `sharding`: the shard of a key and of a call, and which classes can be sharded.
 - `key_routes`: the keys of a call in a form that two classes can compare.
 - `division`, `seal`: how a class's state divides in a split, and the seal that freezes the state meanwhile.

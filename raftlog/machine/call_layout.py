@@ -7,9 +7,9 @@ and unions add no step. A place that is encoded by position also has a path with
 """
 
 import copy
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from enum import Enum, IntEnum
+from enum import IntEnum
 from functools import partial
 from itertools import cycle
 from typing import Any
@@ -38,7 +38,6 @@ from raftlog.machine.values.nodes import (
     MixedUnion,
     ModelType,
     children,
-    classes_of,
     unwrapped,
 )
 
@@ -115,10 +114,8 @@ def layout_of(node: shapes.Type) -> Layout:
         if isinstance(node, kind):
             inner = tuple(Part("", _alternatives(child)) for child in children(node))
             return Layout(form, name, parts=inner, rules=limits)
-    members = node.values if isinstance(node, shapes.LiteralType) else ()
-    if isinstance(node, shapes.EnumType):
-        members = tuple(classes_of(node)[0].__members__.values())  # type: ignore[attr-defined]
-    values = sorted(repr(member.value if isinstance(member, Enum) else member) for member in members)
+    members: Iterable[Any] = node.cls if isinstance(node, shapes.EnumType) else getattr(node, "values", ())
+    values = sorted(repr(getattr(member, "value", member)) for member in members)
     return Layout(Form.VALUE, name, rules=limits or " ".join(values))
 
 
@@ -138,7 +135,8 @@ def _part_of(field: shapes.Field) -> Part:
     encodings = dict[bytes, None]()
     if (default := _constant_default(field)) is not NODEFAULT and default is not UNSET:
         uses = ARGUMENTS, ARGUMENTS._replace(is_in_model=True)
-        for encoder in (*(codec_of(field.type, use).encode for use in uses), encode):
+        encoders: list[Callable[[Any], bytes]] = [*(codec_of(field.type, use).encode for use in uses), encode]
+        for encoder in encoders:
             with suppress(*USER_ERRORS):  # a sentinel object has no encoding, and msgspec knows no models
                 encodings[encoder(default)] = None
             if isinstance(default, set | frozenset):  # msgspec's order differs between processes
@@ -235,7 +233,9 @@ class _Fitting:
         else:
             return data
         parts = zip(items, cycle(own.parts if own.form is accepted.form else [None]), cycle(accepted.parts))
-        return head + b"".join(self.value(bytes(item), *pair, path, label) for item, *pair in parts)
+        return head + b"".join(
+            self.value(bytes(item), part, target, path, label) for item, part, target in parts
+        )
 
     def array(self, data: bytes, own: Layout, accepted: Layout, path: str, label: str) -> bytes:
         items = [*map(bytes, _split_array(data))][own.tag is not None :]

@@ -4,6 +4,7 @@
 - `leader_feed`, `command_gate`: let a state machine see the queued commands, and hold new commands back.
 - `dry_runs`: lets a state machine try a command before the command enters the log.
 - `command_versions`: rejects commands that some members could not apply.
+- `signature_check`: rejects calls whose caller has another class than the one that would run them.
 - `shard_declaration`: writes a shard's numbers to its log.
 - `handler_gate`: declares the handlers of events, and pushes back when their backlog is full.
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.
