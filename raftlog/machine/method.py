@@ -158,6 +158,7 @@ class Method(Generic[Direct, Wire, R_co]):
         """Return the method to call with arguments that are already converted. The node still checks them."""
         if not self.call.has_rules:
             return self
+        _ = self.call.declaration  # computed once, and not by each copy
         twin = object.__new__(type(self))
         vars(twin).update(vars(self), call=copy.copy(self.call))
         twin.call.has_rules = False

@@ -148,7 +148,7 @@ class Engine:
             self._hold_if_late,
             self._name_witnesses,
         )
-        self._adaptations: dict[Call, Adaptation] = {}
+        self._adaptations: dict[tuple[str, bytes], Adaptation] = {}
         """How to rewrite the calls of the methods that the nodes' class declares differently."""
         self._closed = False
         self._misrouted: list[PendingCall] = []
@@ -725,9 +725,10 @@ class Engine:
         """Rewrite a call that was rejected for its signature. Return a result instead if the nodes cannot run it."""
         assert call.method is not None, "only a typed call has a signature"
         body, method = call.original or (call.body, call.method)
-        adaptation = self._adaptations[method] = Adaptation(method, accepted)
+        key = method.where, method.declaration
+        adaptation = self._adaptations[key] = Adaptation(method, accepted)
         if adaptation.method.declaration == method.declaration:
-            del self._adaptations[method]
+            del self._adaptations[key]
         if isinstance(rewritten := adaptation.rewrite(body), Result):
             return rewritten
         call.rewrite(rewritten, adaptation.method)
@@ -735,7 +736,9 @@ class Engine:
 
     def _adapt_early(self, call: PendingCall) -> None:
         """Rewrite a new call like the last call of its method. If that fails, the nodes may have been upgraded."""
-        if call.method is not None and (adaptation := self._adaptations.get(call.method)) is not None:
+        if (method := call.method) and (
+            adaptation := self._adaptations.get((method.where, method.declaration))
+        ):
             if isinstance(body := adaptation.rewrite(call.body), bytes):
                 call.rewrite(body, adaptation.method)
 

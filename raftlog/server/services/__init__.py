@@ -3,7 +3,7 @@
 - `dispatcher`: limits, authorizes, routes and runs the calls of every entrance; `failures` classifies their errors.
 - `service`: the entry point for the commands and queries of gRPC clients.
 - `client_stream`: serves a stream of batched calls; `responses` packs its results into frames.
-- `unary`: serves single calls with JSON arguments.
+- `unary`: serves single calls with JSON arguments; `json_arguments` reads those during deployments.
 - `subscriptions`: serves event streams; `withheld_events` hides erased values in them.
 - `routing`: finds the state machine that a request is for.
 - `gateway`: forwards requests for placed groups to the nodes that have them.
