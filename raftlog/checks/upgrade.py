@@ -29,14 +29,16 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.topology import GroupName, GroupRole
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.naming import stored_topology
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.stream_format import StreamReader, write_stream
+from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader, write_stream
 from raftlog.machine.serialization import split_call
 from raftlog.machine.sharding import shard_rules, why_keys_move
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.taking_over.losses import NameReplaced, StateLost
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.node.replay.file_readers import read_snapshot
 from raftlog.storage import LocalDisk
@@ -83,7 +85,7 @@ def check_upgrade(
     """Check that a new version of a class behaves like the old version for everything that the old version knows.
 
     - All results, declared errors, faults, events, states and query results are the same.
-    - The new class restores a snapshot of the old class without loss, and behaves the same from there.
+    - The new class takes over a snapshot of the old class as in a deployment, and behaves the same from there.
     - A migration to a higher `version` succeeds.
     - Every call keeps its shard key, whatever its `revision`. This is skipped if `backup` shows that the state
       machine has no shards. Generated commands have arbitrary keys, so a change that is harmless only for your
@@ -261,11 +263,20 @@ def _recorded(machine: type[StateMachine], commands: Sequence[bytes]) -> list[Re
 
 def _check(old: type[StateMachine], new: type[StateMachine], history: _History) -> None:
     """Compare the classes from the start of the history and again from a snapshot after it, then test the migration."""
-    schemas = _compare(old, new, history)
     pieces = _replayer(old, old, history).snapshot_after(history.commands)
     snapshot = list(pieces) if history.workspace is None else history.workspace.save(pieces)
     final = msgspec.structs.replace(history, snapshot=snapshot)
+    try:
+        _replayer(new, old, final).take_over(_as_written_by(new.name, snapshot), stored_names(old))
+        loss = None
+    except (StateLost, SnapshotRefused) as error:
+        loss = error
+    if isinstance(loss, NameReplaced):  # it causes the differences that follow
+        raise CheckFailed(f"after the commands, {loss}")
+    schemas = _compare(old, new, history)
     _compare(old, new, final)
+    if loss is not None:
+        raise CheckFailed(f"after the commands, {loss}")
     if new.version > old.version:
         upgraded = RecordedCommand(0, 0, 0, 0, b"", membership_with(Versions(LEVEL, new.version)))
         [answer] = _replayer(new, old, final).replay(ReplayRequest([upgraded], [])).answers
@@ -319,7 +330,8 @@ def _warn_of_version(old: Schema, new: Schema) -> None:
             change = "is new" if old_call is None else "has more parameters than before"
             text = (
                 f"{new.name}.{name} {change}, and the version is still {new.version}: calls of it fail until every node"
-                f" has the class. With `version = {new.version + 1}` they wait for that"
+                f" has the class. With `version = {new.version + 1}` they wait for that, but a higher"
+                " version cannot be undone"
             )
             warnings.warn(text, UpgradeWarning, stacklevel=4)
             return

@@ -136,6 +136,8 @@ STORES_WHOLE_ROWS = 11
 """The first level at which a change of a row is stored, or lasts for the whole call, or fails the command."""
 REMEMBERS_ROLLBACKS = 11
 """The first level at which sessions and idempotency keys store whether a command with a fault was rolled back."""
+CHECKS_MIGRATED_VALUES = 11
+"""The first level at which a migration fails if it forgets a filled attribute, or leaves one that varies."""
 KEEPS_REBUILT_TABLES = 11
 """The first level at which a table that a rename replaces keeps its referring rows, and all other drops warn."""
 NAMES_ENVIRONMENT = 11

@@ -34,5 +34,6 @@ Running a state machine:
 - `code`: the sources of a class, and their identity.
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.
+- `stored_values`: finds what another class would lose or change of the stored values.
 - `taking_over`, `dividing`: carry a state into new code, or into the children of a split.
 """

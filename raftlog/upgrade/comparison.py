@@ -1,11 +1,9 @@
 """`Comparison`, which replays recorded commands through two versions of a class and finds the first difference.
 
-Results, states and the responses to sample queries are compared. `queries_of_both` generates the queries, and
-`find_rename` detects renamed attributes, whose data a restore would lose.
+Results, states and the responses to sample queries are compared. `queries_of_both` generates the queries.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from itertools import starmap
+from collections.abc import Iterator, Sequence
 from typing import Any, Literal, Protocol
 
 import msgspec
@@ -15,7 +13,6 @@ from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import split_call
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.upgrade.diff import Differ, Difference
-from raftlog.upgrade.flatten import Leaves
 from raftlog.upgrade.replay import Answer, RecordedCommand, Recording, ReplayRequest
 from raftlog.upgrade.schema import MethodSchema, Schema
 
@@ -29,15 +26,6 @@ _ROUNDS = 5
 """The max number of rounds of removing failed commands. Removing one command may make others fail."""
 _CHECKPOINTS = 16
 """The number of states compared per replay while searching for the first command after which the states differ."""
-
-
-class Rename(msgspec.Struct, frozen=True):
-    """An attribute or field that appears to have been renamed."""
-
-    parent: str
-    """The path of the object that has the field; empty for an attribute of the state machine."""
-    old_name: str
-    new_name: str
 
 
 class Side(Protocol):
@@ -55,25 +43,23 @@ class Side(Protocol):
 class BehaviorChange(msgspec.Struct, frozen=True):
     """The first difference in behavior between the old and the new version."""
 
-    kind: Literal["start", "answer", "state", "query", "renamed", "restore", "stopped", "unsteady"]
+    kind: Literal["start", "answer", "state", "query", "restore", "stopped", "unsteady"]
     """The kind of difference.
 
     - `start`: the states differ before the first command.
     - `answer`, `state`, `query`: a command's result, the state after it, or a query's result differs.
-    - `renamed`: an attribute or field was renamed.
     - `restore`: the new version cannot restore the snapshot.
     - `stopped`: the new version cannot apply the command.
     - `unsteady`: one of the versions is not deterministic.
     """
     command: RecordedCommand | None = None
     difference: Difference | None = None
-    rename: Rename | None = None
     reason: str = ""
 
     @property
     def is_behavior(self) -> bool:
         """Whether the new version only acts differently, and keeps the old version's data."""
-        return self.kind not in ("renamed", "restore")
+        return self.kind != "restore"
 
     @property
     def query(self) -> str:
@@ -113,23 +99,19 @@ class Comparison:
             self._queries = [query for query in self._queries if method_name_in(query) != finding.query]
         return finding
 
-    def find_loss(self) -> BehaviorChange | None:
-        """Return the first sign that the new version cannot keep the old version's data, whatever its results."""
-        ends = [0, len(self._commands)]
-        was = self._replay(0, ends)
+    def _find_refusal(self) -> BehaviorChange | None:
+        """Return why the new version cannot restore the snapshot, whatever its results."""
         try:
-            now = self._replay(1, ends)
+            self._replay(1, [0])
         except SnapshotRefused as error:
             return BehaviorChange("restore", reason=str(error))
-        pairs = list(zip(was.states, now.states, strict=False))[0 if self._from_snapshot else 1 :]
-        rename = next(filter(None, starmap(self._find_rename, pairs)), None)
-        return None if rename is None else BehaviorChange("renamed", rename=rename)
+        return None
 
     def _find(self) -> BehaviorChange | None:
         ends = [0, len(self._commands)]
         old_run = self._replay(0, ends)
         if old_run.has_failed_migration:  # its correction is meant to change what follows
-            return self.find_loss()
+            return self._find_refusal()
         try:
             new_run = self._replay(1, ends)
         except SnapshotRefused as error:
@@ -157,8 +139,6 @@ class Comparison:
 
     def _compare(self, was: Recording, now: Recording) -> BehaviorChange | None:
         """Return the earliest difference between the recordings of the old and the new version, or None."""
-        if self._from_snapshot and (rename := self._find_rename(was.states[0], now.states[0])) is not None:
-            return BehaviorChange("renamed", rename=rename)  # the rename may cause all later differences
         if difference := self._differ.first_changed(was.states[0], now.states[0]):
             return BehaviorChange("query" if difference.query else "start", difference=difference)
         answers = zip(was.answers, now.answers, strict=False)
@@ -173,10 +153,7 @@ class Comparison:
             return BehaviorChange("answer", self._commands[at], answer)
         if now.stopped and not was.stopped:
             return BehaviorChange("stopped", self._commands[at], reason=now.stopped)
-        if was.stopped:
-            return None
-        rename = self._find_rename(was.states[-1], now.states[-1])
-        return None if rename is None else BehaviorChange("renamed", rename=rename)
+        return None
 
     def _diff_answers(self, was: Answer, now: Answer) -> Difference | None:
         if was.kind is not now.kind:
@@ -204,16 +181,6 @@ class Comparison:
         old_states, new_states = (self._replay(side, checkpoints).states for side in (0, 1))
         for point, old_state, new_state in zip(checkpoints, old_states, new_states, strict=True):
             yield point, self._differ.first_changed(old_state, new_state)
-
-    def _find_rename(self, was: Leaves, now: Leaves) -> Rename | None:
-        return find_rename(self._differ, was, now, self._replay_from_first)
-
-    def _replay_from_first(self) -> list[Recording]:
-        """Replay both versions from their initial states, and record the states before and after all commands."""
-        request = ReplayRequest(
-            self._commands, [0, len(self._commands)], from_snapshot=False, tables=self._tables
-        )
-        return [side.replay(request) for side in self._sides]
 
 
 def without_failing(
@@ -286,47 +253,3 @@ def _arguments_for(call: MethodSchema, seen: dict[tuple[str, str], list[Any]]) -
     if all(columns):
         for at in range(min(_MAX_ARGUMENT_LISTS, max(map(len, columns)))):
             yield [values[at % len(values)] for values in columns]
-
-
-def find_rename(
-    differ: Differ,
-    was: Leaves,
-    now: Leaves,
-    replay_from_first: Callable[[], list[Recording]],
-) -> Rename | None:
-    """Return the first rename that would lose data of the old version's state, or None.
-
-    Snapshots store data under the old name. A removed and an added attribute count as a rename if the same commands
-    produce the same content under both names.
-    """
-    candidates = [
-        Rename(removed.parent, removed.name, name)
-        for removed in differ.removed_fields(was, now)
-        for name in differ.rename_candidates(removed)
-    ]
-    nested = [rename for rename in candidates if rename.parent]
-    if nested or not candidates:
-        return nested[0] if nested else None
-    return next(_with_same_content(candidates, was, replay_from_first), None)
-
-
-def _with_same_content(
-    candidates: Sequence[Rename], was: Leaves, replay_from_first: Callable[[], list[Recording]]
-) -> Iterator[Rename]:
-    old_run, new_run = replay_from_first()
-    for rename in candidates:
-        first, last = (_leaves_under(state, rename.old_name) for state in old_run.states)
-        if _leaves_under(was, rename.old_name) == first:
-            continue  # nothing would be lost
-        # Either no replayed command changes the attribute, or both versions change it in the same way.
-        if last in (first, _leaves_under(new_run.states[-1], rename.new_name)):
-            yield rename
-
-
-def _leaves_under(state: Leaves, name: str) -> Leaves:
-    """Return the leaves of one attribute, with paths relative to that attribute."""
-    return {place[len(name) :]: text for place, text in state.items() if _attribute_of(place) == name}
-
-
-def _attribute_of(place: str) -> str:
-    return min((place.split(mark, 1)[0] for mark in ".[#"), key=len)

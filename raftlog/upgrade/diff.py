@@ -7,7 +7,7 @@ value counts as equal, and so does a renamed field that is encoded by position.
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -32,14 +32,6 @@ class Difference(msgspec.Struct, frozen=True):
         return self.path.removeprefix(QUERY).partition("(")[0] if self.path.startswith(QUERY) else ""
 
 
-class RemovedField(msgspec.Struct, frozen=True):
-    """An attribute or field that only the old version has."""
-
-    parent: str
-    """The path of the object that had the field; empty for an attribute of the state machine."""
-    name: str
-
-
 class Differ:
     """Compares the leaves of two versions of a class, allowing for harmless renames."""
 
@@ -48,7 +40,6 @@ class Differ:
             {name for kind in side.types() for name in kind.members.values()} for side in (old, new)
         ]
         self._moved = dict(_renamed_by_position(old, new))
-        self._old, self._new = old, new
 
     def first_difference(self, was: Leaves, now: Leaves) -> Difference | None:
         """Return the first leaf that differs or is missing in the new version, or None."""
@@ -60,38 +51,10 @@ class Differ:
         for difference in self._differences(was, now):
             if difference.new is None and not difference.query:
                 steps = _all_paths(now) if steps is None else steps
-                if _removed_field(difference.path, now, steps) is not None:
+                if _is_removed_field(difference.path, now, steps):
                     continue
             return difference
         return None
-
-    def removed_fields(self, was: Leaves, now: Leaves) -> list[RemovedField]:
-        """Return the distinct attributes and fields that the new version no longer has."""
-        steps = _all_paths(now)
-        removed = (
-            _removed_field(difference.path, now, steps)
-            for difference in self._differences(was, now)
-            if difference.new is None
-        )
-        return list(dict.fromkeys(field for field in removed if field is not None))
-
-    def rename_candidates(self, removed: RemovedField) -> list[str]:
-        """Return the names to which a removed field may have been renamed: new fields of the same class and type."""
-        objects: Iterable[tuple[Mapping[str, TypeSchema], Mapping[str, TypeSchema]]]
-        if removed.parent:
-            objects = (
-                (old_type.parts, new_type.parts) for old_type, new_type in type_pairs(self._old, self._new)
-            )
-        else:
-            objects = [(self._old.attributes, self._new.attributes)]
-        candidates = [
-            name
-            for old_fields, new_fields in objects
-            if removed.name in old_fields and removed.name not in new_fields
-            for name in new_fields
-            if name not in old_fields and has_same_structure(old_fields[removed.name], new_fields[name])
-        ]
-        return list(dict.fromkeys(candidates))
 
     def _differences(self, was: Leaves, now: Leaves) -> Iterator[Difference]:
         for place, text in was.items():
@@ -120,15 +83,14 @@ def _all_paths(leaves: Leaves) -> set[str]:
     return places
 
 
-def _removed_field(place: str, now: Leaves, steps: set[str]) -> RemovedField | None:
-    """Return the removed attribute or field that explains a missing leaf, or None if only a value is missing."""
+def _is_removed_field(place: str, now: Leaves, steps: set[str]) -> bool:
+    """Return whether a removed attribute or field explains a missing leaf, as opposed to a missing value."""
     parent = ""
     for step in _STEP.findall(place):
         if parent + step not in steps:
-            is_name = not step.startswith(("[", LENGTH)) and parent not in now
-            return RemovedField(parent, step.removeprefix(".")) if is_name else None
+            return not step.startswith(("[", LENGTH)) and parent not in now
         parent += step
-    return None
+    return False
 
 
 def _renamed_by_position(old: Schema, new: Schema) -> Iterator[tuple[str, str]]:
@@ -151,15 +113,6 @@ def type_pairs(old: Schema, new: Schema) -> Iterator[tuple[TypeSchema, TypeSchem
                 yield from _paired([kind], [new_types[name]])
 
 
-def may_rename(old: Schema, new: Schema) -> bool:
-    """Return whether the state machine or one of its objects has both lost a field and gained another."""
-    objects = [
-        (old.attributes, new.attributes),
-        *((was.parts, now.parts) for was, now in type_pairs(old, new)),
-    ]
-    return any(was.keys() - now.keys() and now.keys() - was.keys() for was, now in objects)
-
-
 def call_pairs(old: MethodSchema, new: MethodSchema) -> Iterator[tuple[TypeSchema, TypeSchema]]:
     """Yield the corresponding result and parameter types of two versions of one method, nested ones included."""
     yield from _paired([old.result], [new.result])
@@ -173,10 +126,3 @@ def _paired(old: Iterable[TypeSchema], new: Iterable[TypeSchema]) -> Iterator[tu
         yield from _paired(
             [old_type.parts[name] for name in common], [new_type.parts[name] for name in common]
         )
-
-
-def has_same_structure(old: TypeSchema, new: TypeSchema) -> bool:
-    """Return whether two types have the same structure, ignoring class names."""
-    return (old.kind, list(old.parts)) == (new.kind, list(new.parts)) and all(
-        map(has_same_structure, old.parts.values(), new.parts.values())
-    )

@@ -354,7 +354,7 @@ class LogReplay:
                 step = msgspec.structs.replace(self._open_step, until=self.position.ordinal)
                 source.step(step)
                 source.step(Step(None, truncates=True))
-            taken = Takeover(self.own, accepts_loss=True).restore(source.write())
+            taken = Takeover(self.own, accepts_loss=True, only_reads=True).restore(source.write())
         finally:
             if source is not state:
                 source.close()

@@ -10,34 +10,36 @@ import math
 import sys
 import tempfile
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 from decimal import setcontext
-from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 import msgspec
 
+from raftlog.core.deployment import StoredNames
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import FIRST_RELEASE, Versions
 from raftlog.machine.key_routes import Route
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.taking_over.renamed_attributes import find_renamed_attribute
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_machine import ApplyStopped
+from raftlog.machine.taking_over.losses import NameReplaced, StateLost
 from raftlog.node.replay.file_readers import UnusableFile, read_snapshot
 from raftlog.node.replay.job import MachineSpec
 from raftlog.node.results.expected_results import Mismatch
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.comparison import Comparison, without_failing
-from raftlog.upgrade.diff import may_rename
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
 from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
 from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced
 from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayRequest
-from raftlog.upgrade.report import describe, rename_text
+from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.util.process_exit import exit_despite_threads
@@ -199,8 +201,10 @@ class ProcessComparison:
         try:
             self._start_processes(before)
             self._new.load(VersionSpec(str(self._directory), None, history.in_force.versions, self._machine))
-            if history.snapshot and (rename := self._new.call(Call(_Version.find_rename, history.snapshot))):
-                return rename
+            if history.snapshot and (
+                loss := self._new.call(Call(_Version.find_stored_loss, history.snapshot))
+            ):
+                return loss
             if recorded is None:
                 return ""
             # An added attribute changes the digest of the state, and loses nothing.
@@ -266,20 +270,28 @@ class ProcessComparison:
     def _commands(self, history: GroupHistory, version: int) -> list[RecordedCommand]:
         return recorded_commands(self._directory, history.group, history.stretches, history.in_force, version)
 
+    def _find_loss(self, commands: list[RecordedCommand]) -> str:
+        state = self._old.call(Call(_Version.state_after, commands))
+        return "" if state is None else self._new.call(Call(_Version.find_loss, state))
+
     def _compare(self, before: Path, history: GroupHistory, results_matter: bool) -> CheckOutcome:
+        if not results_matter:
+            return CheckOutcome(0, "")  # the standby finds every loss
         max_bytes = _MAX_LATE_SNAPSHOT_BYTES if self.is_late else MAX_SNAPSHOT_BYTES
         is_too_large = history.snapshot is not None and history.snapshot.size > max_bytes
         snapshot = None if is_too_large else history.snapshot
         version = self._load(before, snapshot, history.in_force.versions)
-        if not results_matter and not may_rename(self._old.schema(), self._new.schema()):
-            return CheckOutcome(0, "")  # the standby finds every other loss
         commands = self._commands(history, version)
         membership, *rest = commands
         # Compare growing suffixes of the log, so that a check which runs out of time still has a verdict.
         for sample in (*([membership, *rest[-count:]] for count in _SHORT_PASSES), commands):
             usable = without_failing(self._old, sample, from_snapshot=snapshot is not None)
             comparison = Comparison(self._old, self._new, usable, from_snapshot=snapshot is not None)
-            finding = comparison.find() if results_matter else comparison.find_loss()
+            finding = comparison.find()
+            # One approval covers both, so a lost value must not hide behind the difference that it causes.
+            if (finding is not None or self._compared is None) and (loss := self._find_loss(usable)):
+                # The commands may have run twice, so the snapshot alone has the truer values.
+                return CheckOutcome(comparison.count - 1, self._find_loss([membership]) or loss)
             if finding is not None:
                 text = describe(
                     comparison, finding, lambda command: f"entry {command.index}, command {command.ordinal}"
@@ -382,6 +394,13 @@ class VersionProcess:
         return call.result(reply)
 
 
+class _WrittenState(msgspec.Struct, frozen=True):
+    """A snapshot of the previous class, and the `stored_names` of that class."""
+
+    pieces: list[bytes]
+    names: StoredNames
+
+
 class _Version:
     """The class in a worker process. The node calls `load` first."""
 
@@ -407,10 +426,36 @@ class _Version:
     def find_unreproduced(self, recorded: RecordedResults) -> Mismatch | None:
         return find_unreproduced(self._replayer.make, recorded, self._directory, self._replayer.folder)
 
-    def find_rename(self, snapshot: Manifest) -> str:
-        read = partial(read_snapshot, self._directory, snapshot)
-        names = find_renamed_attribute(self._replayer.make, snapshot.group, read, self._replayer.folder)
-        return rename_text(names[0], "", *names[1:]) if names else ""
+    def state_after(self, commands: list[RecordedCommand]) -> _WrittenState | None:
+        """Return the state that these commands leave, or None if it has no attributes or no encoding."""
+        if not self._replayer.schema().attributes:
+            return None
+        try:
+            return _WrittenState(list(self._replayer.snapshot_after(commands)), self._replayer.stored_names())
+        except (MachineRefused, ApplyStopped):
+            return None
+
+    def find_loss(self, state: _WrittenState) -> str:
+        return self._find_replaced_name(state.pieces, state.names)
+
+    def find_stored_loss(self, snapshot: Manifest) -> str:
+        return self._find_replaced_name(read_snapshot(self._directory, snapshot), None)
+
+    def _find_replaced_name(self, pieces: Iterable[bytes | SharedFile], names: StoredNames | None) -> str:
+        """Describe a value that the class drops while it adds a name, with all other losses; "" if there is none.
+
+        Other losses alone are left to the standby, which has the real state.
+        """
+        try:
+            self._replayer.take_over(pieces, names)
+        except NameReplaced as loss:
+            return str(loss)
+        except StateLost:
+            pass
+        except SnapshotRefused:
+            if names is None:
+                raise
+        return ""
 
 
 def main() -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from raftlog.core.deployment import StoredNames
 from raftlog.core.entry import Command, EntryKind, create_entry
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index, Micros
 from raftlog.core.membership import Membership, encode_membership
@@ -19,6 +20,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.calls import decode_result
+from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Emitted, Event
 from raftlog.machine.invalid_defaults import lenient_decoder
@@ -28,6 +30,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
+from raftlog.machine.taking_over.takeover import Takeover
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.type_tree import is_native
 from raftlog.upgrade.flatten import (
@@ -187,6 +190,18 @@ class Replayer:
             self._apply(applier, command)
         yield from applier.write(applier.capture())
         discard_machine(applier.machine)
+
+    def stored_names(self) -> StoredNames:
+        """Return the record of the class that a switch to it would hold."""
+        return stored_names(type(self.make()))
+
+    def take_over(self, pieces: Iterable[bytes | SharedFile], names: StoredNames | None = None) -> None:
+        """Rehearse taking over a snapshot of other code, with the `names` of `Takeover`. Raises what that raises."""
+        applier = self._begin(from_snapshot=False)
+        try:
+            Takeover(applier, accepts_loss=False, names=names).rehearse(pieces)
+        finally:
+            discard_machine(applier.machine)
 
     def _begin(self, *, from_snapshot: bool) -> Applier:
         applier = Applier(

@@ -8,10 +8,12 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import zip_longest
 
 from raftlog.machine.masking import MASK, masked_arguments
+from raftlog.machine.saving.attributes import MIGRATION_ADVICE
 from raftlog.machine.serialization import split_call
+from raftlog.machine.taking_over.losses import WRITE_MIGRATION
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.upgrade.comparison import BehaviorChange, Comparison
-from raftlog.upgrade.diff import Difference, call_pairs, has_same_structure, type_pairs
+from raftlog.upgrade.diff import Difference, call_pairs, type_pairs
 from raftlog.upgrade.flatten import COLUMN, COLUMNS, LENGTH, MEMBER, PENDING, QUERY, SECRET_HASH
 from raftlog.upgrade.replay import RecordedCommand
 from raftlog.upgrade.schema import Dependency, MethodSchema, Schema, TypeSchema
@@ -38,12 +40,10 @@ def describe(comparison: Comparison, finding: BehaviorChange, place: Callable[[R
             f"{new.name} as it was {finding.reason} the change is not deterministic: {call or 'its first state'} comes"
             " out differently when it runs again, so nothing can be said about the change. Test it with check_machine"
         )
-    if finding.rename is not None:
-        return rename_text(new.name, finding.rename.parent, finding.rename.old_name, finding.rename.new_name)
     if finding.kind == "restore":
         return (
-            f"{new.name} cannot restore what it wrote before the change: {finding.reason}. For another type of an"
-            " attribute raise `version`, name the `predecessor` and write `migrate`"
+            f"{new.name} cannot restore what it wrote before the change: "
+            f"{finding.reason.removesuffix(MIGRATION_ADVICE)}. For another type of an attribute, {WRITE_MIGRATION}"
         )
     if finding.kind == "stopped":
         return f"{call} cannot be applied any more: {finding.reason}"
@@ -120,23 +120,7 @@ def _remedy(comparison: Comparison, finding: BehaviorChange, name: str) -> str:
     if call is None:
         return "Earlier entries keep their meaning only if the class still knows them"
     decorator = "query" if call.is_query else "command"
-    approval = (
-        f"If you mean that, approve it with `@{decorator}(revision={call.revision + 1})` above {call.name}"
-    )
-    if call.is_query:
-        return approval
-    return f"{approval}; to change it from one entry on, raise `version` and ask `context.version`"
-
-
-def rename_text(machine: str, parent: str, old_name: str, new_name: str) -> str:
-    """Explain what a renamed attribute or field would lose, and how to keep it."""
-    owner = f"{machine}.{SECRET_HASH.sub('', parent)}" if parent else machine
-    return (
-        f"{owner}.{old_name} seems to be {owner}.{new_name} now: snapshots hold it as "
-        f"`{old_name}`, and its content would be lost."
-        f" Keep the name `{old_name}`, or raise `version`, name the `predecessor` and "
-        "write a `migrate` that takes it over"
-    )
+    return f"If you mean that, approve it with `@{decorator}(revision={call.revision + 1})` above {call.name}"
 
 
 def _capitalised(sentence: str) -> str:
@@ -213,10 +197,7 @@ def types_changed(old: Schema, new: Schema) -> list[str]:
     changes = [text for pair in type_pairs(old, new) for text in _type_changes(*pair)]
     for name, kind in old.attributes.items():
         if not _is_extension(kind, new.attributes.get(name, kind)):
-            changes.append(
-                f"the type of {new.name}.{name} has changed: raise `version`, name the `predecessor` and write"
-                " `migrate`"
-            )
+            changes.append(f"the type of {new.name}.{name} has changed: {WRITE_MIGRATION}")
     return list(dict.fromkeys(changes))
 
 
@@ -282,19 +263,8 @@ def _type_changes(old: TypeSchema, new: TypeSchema) -> Iterator[str]:
         [name for name in old.parts if name not in new.parts] if old.kind == new.kind == "object" else []
     )
     for name in removed:
-        named = f"{new.name}.{name}"
-        successors = [
-            field
-            for field, kind in new.parts.items()
-            if field not in old.parts and has_same_structure(old.parts[name], kind)
-        ]
-        if successors and not old.by_position:
-            yield (
-                f"{named} seems to be {new.name}.{successors[0]} now: logs and snapshots hold it as `{name}`, which is"
-                f" ignored; keep the name `{name}`"
-            )
-        elif not successors:
-            yield f"{named} is gone: keep it, with a default"
+        if not old.by_position or len(new.parts) < len(old.parts):  # otherwise its position remains
+            yield f"{new.name}.{name} is gone: keep it, with a default"
 
 
 def _default_changes(where: str, old: Mapping[str, str], new: Mapping[str, str]) -> Iterator[str]:

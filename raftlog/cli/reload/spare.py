@@ -27,7 +27,6 @@ from raftlog.server.machine_loader import (
     load_machine,
     machines_in,
 )
-from raftlog.upgrade.diff import may_rename
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util.first_run import first_run
 from raftlog.util.tracebacks import traceback_lines
@@ -52,10 +51,10 @@ class LoadedCode(msgspec.Struct, frozen=True):
     def needs_comparison(self, old: "LoadedCode") -> bool:
         """Return whether nodes must compare the classes with the `old` ones, which takes two processes per node.
 
-        New results are the point of an edit, and a standby finds every loss, except a rename or a key that moves.
+        New results are the point of an edit, and a standby finds every loss, except a key that moves.
         """
         has_keys = any(call.key_paths is not None for each in self.schemas for call in each.calls.values())
-        return has_keys or self.names != old.names or any(map(may_rename, old.schemas, self.schemas))
+        return has_keys or self.names != old.names
 
 
 class Load(msgspec.Struct, frozen=True):

@@ -573,7 +573,7 @@ class Applier:
         `check_head` sees the stream's head first, and may raise to end the work.
         """
         return self._isolation.run_alone(
-            rebuild, chunks, self.group, self.class_versions, self._limits, check_head
+            rebuild, chunks, self.group, self.class_versions, self._limits, check_head, self.gate.may_run
         )
 
     def install(self, rebuilt: RestoredState) -> None:

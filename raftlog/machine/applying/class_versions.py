@@ -9,7 +9,8 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.core.versions import LEVEL, MIGRATES_ATOMICALLY
+from raftlog.core.versions import CHECKS_MIGRATED_VALUES, LEVEL, MIGRATES_ATOMICALLY
+from raftlog.machine.applying.migration_check import migrate_checked
 from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
 from raftlog.machine.protocols import (
@@ -95,7 +96,10 @@ class ClassVersions:
                 old, migrated = migrated, self._create(make)
                 _reach_feature_level(migrated, level)
                 try:
-                    migrated._succeed(old)
+                    if level >= CHECKS_MIGRATED_VALUES:
+                        migrate_checked(migrated, old, make)
+                    else:
+                        migrated._succeed(old)
                     if is_atomic(type(migrated)):
                         migrated.capture()  # rejects an attribute that is not set, or not annotated
                 except BaseException:

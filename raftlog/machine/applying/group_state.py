@@ -7,12 +7,13 @@ values and snapshot streams.
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import cast
 
 import msgspec
 import xxhash
 
-from raftlog.core.deployment import Deployment
+from raftlog.core.deployment import Code, Deployment
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
@@ -23,7 +24,7 @@ from raftlog.machine.builtin.sessions import SessionLimits
 from raftlog.machine.builtin.tables import Tables, TablesView
 from raftlog.machine.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.strategy import ComposedState, detect_composed, part_for
+from raftlog.machine.saving.strategy import ComposedState, detect_composed, detect_tables, part_for
 from raftlog.machine.saving.stream_format import (
     WITH_FILES,
     Chunk,
@@ -125,8 +126,11 @@ def rebuild(
     class_versions: ClassVersions,
     limits: SessionLimits | None,
     check_head: Callable[[SnapshotHead], object] = lambda head: None,
+    may_run: Callable[[Code], bool] = lambda code: True,
 ) -> RestoredState:
     """Build a new state from a snapshot stream, without touching any existing state. `check_head` may raise.
+
+    `may_run` says whether a code is that of the class. A snapshot of other code gets the repairs of its takeover.
 
     Raises:
         SnapshotRefused: the stream is damaged, belongs to another group or state machine, or has a newer version.
@@ -159,8 +163,15 @@ def rebuild(
     else:
         composed, parts = detect_composed(reader.parts())
         saves_itself = isinstance(machine, Machine) and machine._state is None
+        restore: Callable[[Iterator[bytes], int], None] = machine.restore
+        if head.deployment is not None and not may_run(head.deployment.code):
+            has_tables, parts = detect_tables(parts)
+            if machine._state is not None and (machine._state.by_name or composed) and not has_tables:
+                from raftlog.machine.stored_values.mistyped_values import restore_repairing
+
+                restore = partial(restore_repairing, machine, head.deployment.names, class_versions.newest)
         _restore_machine(
-            machine, class_version, part_for(machine.name, parts) if saves_itself else parts, machine.restore
+            machine, class_version, part_for(machine.name, parts) if saves_itself else parts, restore
         )
     # The checksum comes last, so nothing above may be used before this check passes.
     with access_to(machine).releasing_on_error():

@@ -213,7 +213,7 @@ class AtomicState(ClassState):
 
     def copy_from(self, machine: object, before: ClassState, old: object) -> None:
         store: Store = getattr(machine, STORE)
-        names = self._same_typed(before)
+        names = self.same_typed(before)
         tables = [name for name in names if name in self.tables and name in before.table_names]
         self.restore(machine, before.encode_attributes(old, [name for name in names if name not in tables]))
         for name in tables:
@@ -226,6 +226,20 @@ class AtomicState(ClassState):
         for name in self.tables.keys() & names:
             view[name] = Encoded(self._codec_of(name).encode(dict(getattr(machine, name).items())))
         return self.pieces({name: view[name] for name in names})
+
+    def encode_attribute(self, machine: object, name: str) -> bytes:
+        store: Store = getattr(machine, STORE)
+        store.store_standing()
+        return (
+            _encode(store.tables[name].rows.totals)
+            if name in self.tables
+            else store.attributes.get(name, b"")
+        )
+
+    def check_saves(self, machine: object) -> None:
+        store: Store = getattr(machine, STORE)
+        store.store_standing()
+        self._check_attributes(machine, has_more=False, stored=(*store.attributes, *store.tables))
 
     def difference(self, original: object, restored: object) -> str | None:
         return None  # the state is nothing but its bytes

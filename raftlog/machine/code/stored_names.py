@@ -6,20 +6,21 @@ The bytes omit two things:
 - Defaults. An object lacks a field that is newer than the object, is `UNSET`, or falls under `omit_defaults`.
 
 A switch records both by their place in the data: below an attribute, a command or an event, along the stored keys and
-positions. The next code decodes by the same places, so the names and modules of its classes do not matter.
+positions. The next code decodes by the same places, so the names and modules of its classes do not matter. The record
+also has the initial value of each attribute and the declared type at each place, as hashes.
 """
 
 import copy
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, Flag
-from functools import partial
+from functools import lru_cache, partial
 from itertools import cycle
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import NODEFAULT, Raw
 from msgspec import inspect as shapes
-from xxhash import xxh3_64_hexdigest
+from xxhash import xxh3_64_hexdigest, xxh32_hexdigest
 
 from raftlog.core.deployment import StoredNames
 from raftlog.machine.atomic.value_codec import describe_type, runs_user_code
@@ -27,7 +28,7 @@ from raftlog.machine.handler import handlers_of
 from raftlog.machine.masking import has_secrets
 from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.state_kinds import unwrapped_class
+from raftlog.machine.state_kinds import discard_machine, unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
 from raftlog.machine.values.codec import EXTRA_KEY, STATE, TYPE_KEY, UnionCodec, codec_of, map_head
@@ -37,7 +38,7 @@ from raftlog.machine.values.type_tree import type_tree
 
 _LABEL = "places"
 """The entry of `StoredNames` that holds the record."""
-_ITEMS, _KEYS = "*", "key"
+ITEMS, KEYS = "*", "key"
 """The steps to any item or value of a container, and to any key. Other steps are a position, or "." and a key."""
 _UNKNOWN = "unknown"
 """Stands for the hash of a default that only its factory knows. No later default is known to be equal."""
@@ -48,7 +49,7 @@ _Layout: TypeAlias = tuple[str, ...]
 _encode = msgspec.msgpack.encode
 _split_array = msgspec.msgpack.Decoder(list[Raw]).decode
 _split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
-_WRAPPER_START = map_head(2) + _encode(TYPE_KEY)
+WRAPPER_START = map_head(2) + _encode(TYPE_KEY)
 
 
 class _Shape(msgspec.Struct, array_like=True):
@@ -68,14 +69,20 @@ class _Shape(msgspec.Struct, array_like=True):
 
     def unwrap(self, data: bytes | Raw) -> bytes:
         """Return an encoded value without the wrapper that a union adds to this type."""
-        return bytes(data).removeprefix(_WRAPPER_START + _encode(self.name) + _encode("value"))
+        return bytes(data).removeprefix(WRAPPER_START + _encode(self.name) + _encode("value"))
+
+    def may_hold(self, data: bytes | Raw) -> bool:
+        """Return whether a value's wrapper and tag, if it has any, are those of this type."""
+        if not self.tags and memoryview(data)[: len(WRAPPER_START)] != WRAPPER_START:
+            return True
+        return self.split(data) is not None
 
     def split(self, data: bytes | Raw) -> Sequence[tuple[str, Raw]] | None:
         """Return the parts of an encoded value with their steps, or None if the value has another type."""
         content = bytes(data)
-        if content.startswith(_WRAPPER_START):
+        if content.startswith(WRAPPER_START):
             content = self.unwrap(content)
-            is_dict = _ITEMS in self.parts or _KEYS in self.parts
+            is_dict = ITEMS in self.parts or KEYS in self.parts
             if len(content) == len(data) and not is_dict and f".{TYPE_KEY}" not in self.tags:
                 return None
         try:
@@ -86,11 +93,11 @@ class _Shape(msgspec.Struct, array_like=True):
         except ValueError:
             if self.is_array or (items := split_map(content)) is None:
                 return None
-            return list(zip(cycle((_KEYS, _ITEMS)), items))
+            return list(zip(cycle((KEYS, ITEMS)), items))
         if any(step in self.tags and bytes(part) != _encode(self.tags[step]) for step, part in parts):
             return None
-        if _KEYS in self.parts:
-            parts += [(_KEYS, Raw(_encode(step.removeprefix(".")))) for step, _ in parts]
+        if KEYS in self.parts:
+            parts += [(KEYS, Raw(_encode(step.removeprefix(".")))) for step, _ in parts]
         return parts
 
 
@@ -106,6 +113,35 @@ class _Record(msgspec.Struct):
     """A hash of each message's type."""
     has_secrets: bool = True
     """Whether the code may declare a secret. The records of earlier releases do not say."""
+    initial: dict[int, dict[str, str]] = {}
+    """The hash of each attribute's initial value, by version. Release 0.5.0 records neither these nor `declared`."""
+    declared: dict[int, dict[str, list[str]]] = {}
+    """For each attribute, a hash of every place within it together with the type there, by version."""
+
+
+class StoredPlace(NamedTuple):
+    """What the earlier code has recorded about the objects at one place in its data."""
+
+    layout: _Layout
+    shapes: Mapping[str, _Shape]
+
+    def of(self, data: bytes | Raw) -> "StoredPlace":
+        """Return the place without the alternatives of a union to which an encoded value does not belong."""
+        layout = tuple(each for each in self.layout if self.shapes[each].may_hold(data))
+        return self if layout == self.layout else StoredPlace(layout, self.shapes)
+
+    def at(self, step: str) -> "StoredPlace":
+        layouts = (_at_step(self.shapes[each].parts, step) or () for each in self.layout)
+        return StoredPlace(tuple(each for layout in layouts for each in layout), self.shapes)
+
+    def had_default(self, step: str) -> bool:
+        """Return whether the old class had a field with a constant default, which a stored object may lack."""
+        return any(step in self.shapes[each].defaults for each in self.layout)
+
+    def is_default(self, step: str, data: bytes | Raw) -> bool:
+        """Return whether an encoded field is known to hold its old default, or the tag of its class."""
+        found, digest = [self.shapes[each] for each in self.layout], xxh3_64_hexdigest(data)
+        return any(shape.defaults.get(step) == digest or step in shape.tags for shape in found)
 
 
 def stored_names(machine: type[StateMachine]) -> StoredNames:
@@ -123,7 +159,13 @@ def stored_names(machine: type[StateMachine]) -> StoredNames:
     # An attribute stores a factory's result as soon as it is restored. Timers and events keep their first bytes.
     record.messages = layouts(messages := _message_types(machine), all_defaults=True)
     record.signatures = {place: _signature(messages[place]) for place in sorted(messages)}
-    is_needed = record.shapes or messages or record.has_secrets
+    for cls in _with_predecessors(machine):
+        record.initial[cls.version] = _initial_hashes(cls)
+        types = {} if cls._state is None else cls._state.saved_types
+        record.declared[cls.version] = {
+            name: sorted(set(_declared("", type_tree(types[name])))) for name in types
+        }
+    is_needed = record.shapes or messages or record.has_secrets or any(record.declared.values())
     return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if is_needed else ()
 
 
@@ -140,6 +182,9 @@ class ChangedMeanings:
         record = msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record(has_secrets=False)
         self.had_secrets = record.has_secrets
         self._shapes = record.shapes
+        self._layouts = {**_at_version(record.attributes, version), **record.messages}
+        self._initial = _at_version(record.initial, version)
+        self._declared = _at_version(record.declared, version)
         self._attributes = self._searches(
             _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)
         )
@@ -149,6 +194,20 @@ class ChangedMeanings:
             for place, kind in messages.items()
             if record.signatures.get(place) != _signature(kind) or runs_user_code(kind)
         }
+
+    def stored_place(self, name: str) -> StoredPlace:
+        """Return the record of an attribute, of "command NAME" or of "event KIND"."""
+        return StoredPlace(self._layouts.get(name, ()), self._shapes)
+
+    def is_initial(self, attribute: str, data: bytes | Raw) -> bool | None:
+        """Return whether an attribute, or the totals of a table, had its initial value. None if that is unknown."""
+        known = self._initial.get(attribute)
+        return None if known is None else known == xxh3_64_hexdigest(data)
+
+    def has_same_type(self, attribute: str, steps: str, node: shapes.Type) -> bool | None:
+        """Return whether the old code has declared this type at these steps of an attribute. None if unknown."""
+        known = self._declared.get(attribute)
+        return None if known is None else _place_hash(steps, node) in known
 
     def affects(self, attribute: str) -> bool:
         """Return whether a name or default within an attribute or table has changed."""
@@ -193,13 +252,13 @@ class ChangedMeanings:
         return lambda data: next(filter(None, (search(data) for search in searches)), "")
 
     def _search_for_pair(self, old: _Shape, node: shapes.Type) -> _Search | None:
-        new, types = _shape_of(node, {}), _part_types(node)
+        new, types = _shape_of(node, {}), part_types(node)
         if old.members or new.members:
             return _search_for_members(old, new, is_flag=issubclass(classes_of(node)[0], Flag))
         moved = _moved_names(old, new)
         changed = {
             step: f"{new.name}.{field.name} {problem}"
-            for step, field in _fields(node).items()
+            for step, field in fields_of(node).items()
             if step in old.defaults and (problem := _why_other_default(old.defaults[step], field))
         }
         inner = {
@@ -289,9 +348,39 @@ def _encode_key(key: object) -> bytes:
 
 
 def _attribute_types(machine: type[StateMachine]) -> dict[int, Mapping[str, Any]]:
+    return {
+        cls.version: {} if cls._state is None else cls._state.saved_types
+        for cls in _with_predecessors(machine)
+    }
+
+
+def _with_predecessors(machine: type[StateMachine]) -> list[type[StateMachine]]:
     machine = unwrapped_class(machine)
-    earlier = {} if machine._predecessor is None else _attribute_types(machine._predecessor)
-    return earlier | {machine.version: {} if machine._state is None else machine._state.saved_types}
+    return [*(() if machine._predecessor is None else _with_predecessors(machine._predecessor)), machine]
+
+
+@lru_cache(maxsize=16)  # every shard asks, and `__init__` may be expensive
+def _initial_hashes(cls: type[StateMachine]) -> dict[str, str]:
+    if (state := cls._state) is None or not state.names:
+        return {}
+    try:
+        machine = cls()
+        hashes = {name: xxh3_64_hexdigest(state.encode_attribute(machine, name)) for name in state.names}
+    except USER_ERRORS:  # such as a constructor that needs arguments
+        return {}
+    discard_machine(machine)
+    return hashes
+
+
+def _declared(steps: str, node: shapes.Type) -> Iterator[str]:
+    yield _place_hash(steps, node)
+    for alternative in alternatives_of(node):
+        for step, part in part_types(alternative).items():
+            yield from _declared(f"{steps}/{step}", part)
+
+
+def _place_hash(steps: str, node: shapes.Type) -> str:
+    return xxh32_hexdigest(f"{steps} {describe_type(node)}".encode())
 
 
 def _message_types(machine: type[StateMachine]) -> dict[str, Any]:
@@ -316,7 +405,7 @@ def _at_version(classes: Mapping[int, Mapping[str, Any]], version: int) -> Mappi
 
 
 def _at_step(parts: Mapping[str, Any], step: str) -> Any:
-    return parts.get(step, None if step == _KEYS else parts.get(_ITEMS))
+    return parts.get(step, None if step == KEYS else parts.get(ITEMS))
 
 
 def _layout_of(node: shapes.Type, known: dict[str, _Shape], *, all_defaults: bool = False) -> _Layout:
@@ -337,30 +426,36 @@ def _shape_of(node: shapes.Type, known: dict[str, _Shape], *, all_defaults: bool
         tags["0" if node.array_like else f".{node.tag_field}"] = node.tag
     defaults = {
         step: _default_hash(field) if _has_constant_default(field) else _UNKNOWN
-        for step, field in _fields(node).items()
+        for step, field in fields_of(node).items()
         if _has_constant_default(field) or (all_defaults and not field.required)
     }
     parts = {
         step: layout
-        for step, part in _part_types(node).items()
+        for step, part in part_types(node).items()
         if (layout := _layout_of(part, known, all_defaults=all_defaults))
     }
-    positions = {step: field.name for step, field in _fields(node).items() if _is_array(node)}
+    positions = {step: field.name for step, field in fields_of(node).items() if is_array(node)}
     return _Shape(
-        codec_of(node, STATE).name, _is_array(node), tags, defaults, parts, positions, _members(node)
+        codec_of(node, STATE).name, is_array(node), tags, defaults, parts, positions, _members(node)
     )
+
+
+def alternatives_of(node: shapes.Type) -> Iterator[shapes.Type]:
+    """Yield the members of a union, or else the type itself, without metadata."""
+    if isinstance(node := unwrapped(node), shapes.UnionType):
+        for part in node.types:
+            yield from alternatives_of(part)
+    else:
+        yield node
 
 
 def _alternatives(node: shapes.Type) -> Iterator[shapes.Type]:
     """Yield the objects, containers and enums that a value of a type may be."""
-    if isinstance(node := unwrapped(node), shapes.UnionType):
-        for part in node.types:
-            yield from _alternatives(part)
-    elif _part_types(node) or _members(node):
-        yield node
+    return (each for each in alternatives_of(node) if part_types(each) or _members(each))
 
 
-def _is_array(node: shapes.Type) -> bool:
+def is_array(node: shapes.Type) -> bool:
+    """Return whether the values of a type are stored as arrays."""
     if isinstance(node, shapes.StructType):
         return node.array_like
     return isinstance(node, shapes.CollectionType | shapes.TupleType | shapes.NamedTupleType)
@@ -372,28 +467,29 @@ def _members(node: shapes.Type) -> dict[str, str]:
     return {repr(member.value): member.name for cls in enums for member in cls}
 
 
-def _fields(node: shapes.Type) -> dict[str, shapes.Field]:
+def fields_of(node: shapes.Type) -> dict[str, shapes.Field]:
     """Return the fields of an object by step. A container has no fields."""
     if not isinstance(node, OBJECT_TYPES):
         return {}
-    if not _is_array(node):
+    if not is_array(node):
         private = node.private if isinstance(node, ModelType) else ()
         return {f".{field.encode_name}": field for field in (*node.fields, *private)}
     first = int(getattr(node, "tag", None) is not None)
     return {str(position): field for position, field in enumerate(node.fields, first)}
 
 
-def _part_types(node: shapes.Type) -> dict[str, shapes.Type]:
+def part_types(node: shapes.Type) -> dict[str, shapes.Type]:
+    """Return the types within an object or a container by step."""
     match node:
         case shapes.DictType():
-            return {_KEYS: node.key_type, _ITEMS: node.value_type}
+            return {KEYS: node.key_type, ITEMS: node.value_type}
         case shapes.CollectionType():
-            return {_ITEMS: node.item_type}
+            return {ITEMS: node.item_type}
         case shapes.TupleType():
             return {str(position): item for position, item in enumerate(node.item_types)}
         case _:
             extra = {f".{EXTRA_KEY}": node.extra} if isinstance(node, ModelType) and node.extra else {}
-            return {step: field.type for step, field in _fields(node).items()} | extra
+            return {step: field.type for step, field in fields_of(node).items()} | extra
 
 
 def _has_constant_default(field: shapes.Field) -> bool:

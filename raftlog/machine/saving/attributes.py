@@ -131,7 +131,10 @@ class ClassState:
 
     def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
         """Set a new state machine's attributes from a snapshot. Attributes that it lacks keep their initial values."""
-        content = b"".join(chunks)
+        self.assign(machine, self.decode(b"".join(chunks)))
+
+    def decode(self, content: bytes) -> dict[str, Any]:
+        """Decode a map of attributes, and skip those that the class does not have. Raises ValueError."""
         try:
             saved = self._decode(content)
         except msgspec.ValidationError as error:
@@ -142,11 +145,15 @@ class ClassState:
             _restore_integers(
                 saved, msgspec.msgpack.decode(content, type=dict[str, msgspec.Raw]), self._floats
             )
+        return {name: value for name in self.names if (value := getattr(saved, name)) is not msgspec.UNSET}
+
+    def assign(self, machine: object, values: Mapping[str, Any]) -> None:
+        """Set attributes of a new state machine to decoded values."""
         # Reuse the containers that `__init__` created: their type, settings and sharing are not in the snapshot.
         initial_values = {name: getattr(machine, name, None) for name in self.names}
         references = collections.Counter(map(id, initial_values.values()))
         for name, initial in initial_values.items():
-            value = getattr(saved, name)
+            value = values.get(name, msgspec.UNSET)
             if type(initial) is tuple and type(value) is list and get_origin(self._hints[name]) is Sequence:
                 value = tuple(value)
             if value is not msgspec.UNSET:
@@ -159,9 +166,10 @@ class ClassState:
 
     def copy_from(self, machine: object, before: "ClassState", old: object) -> None:
         """Copy from `old` to a new state machine the attributes that both classes annotate with the same type."""
-        ClassState.restore(self, machine, before.encode_attributes(old, self._same_typed(before)))
+        ClassState.restore(self, machine, before.encode_attributes(old, self.same_typed(before)))
 
-    def _same_typed(self, before: "ClassState") -> list[str]:
+    def same_typed(self, before: "ClassState") -> list[str]:
+        """Return the attributes that a migration copies."""
         return [
             name for name in self.names if name in before.names and before._hints[name] == self._hints[name]
         ]
@@ -170,6 +178,18 @@ class ClassState:
         """Encode the attributes in `names` as one MessagePack map, and skip attributes that are not set."""
         view = self.view(machine)
         return ClassState.pieces(self, {name: view[name] for name in names if name in view})
+
+    def encode_value(self, name: str, value: object) -> bytes:
+        """Encode a value as a snapshot stores it in the attribute `name`. Raises MachineRefused."""
+        return plain_data.encode_captured(name, self._view_of({name: value})[name], self._encoders)
+
+    def encode_attribute(self, machine: object, name: str) -> bytes:
+        """Encode one attribute, or the totals of a table. An attribute that is not set gives b""."""
+        return self.encode_value(name, getattr(machine, name)) if hasattr(machine, name) else b""
+
+    def check_saves(self, machine: object) -> None:
+        """Raise MachineRefused if an attribute is not annotated, or is not set."""
+        self._check_attributes(machine, has_more=False)
 
     def change(self, machine: object, work: Callable[..., object], *args: object, old: object = None) -> None:
         """Run work that may change the whole state, such as a migration from `old`. If it raises, drop the instance."""

@@ -112,6 +112,14 @@ def pieces(captured: Mapping[str, Any], encoders: Encoders = _NO_ENCODERS) -> It
         yield b"".join(buffer)
 
 
+def encode_captured(name: str, value: Any, encoders: Encoders) -> bytes:
+    """Encode one attribute of a view, without its name. Raises MachineRefused."""
+    try:
+        return value.content if isinstance(value, Encoded) else encoders.get(name, _encode)(value)
+    except _NO_ENCODING as error:
+        raise _refusal(name, error) from error
+
+
 def split_map(content: bytes) -> list[msgspec.Raw] | None:
     """Return the encoded keys and values of a MessagePack map in turn, or None if `content` is no map."""
     first, size = content[0], {0xDE: 2, 0xDF: 4}.get(content[0], 0)

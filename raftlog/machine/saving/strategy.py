@@ -19,7 +19,7 @@ from raftlog.machine.saving.attributes import ClassState, attributes_of, can_sav
 from raftlog.machine.serialization import MachineRefused
 from raftlog.util.annotations import annotations_of
 
-_PARTS_KEY = "raftlog_parts"
+PARTS_KEY = "raftlog_parts"
 TABLES_MAGIC = b"\xc1tables"
 """Begins a snapshot with tables. No MessagePack value begins with this byte, so earlier releases cannot misread it."""
 
@@ -138,7 +138,7 @@ class ComposedState(ClassState):
             for name, part in self._parts.items()
         }
         values = {name: getattr(machine, name) for name in self.names if hasattr(machine, name)}
-        return {_PARTS_KEY: plain_data.CapturedBases(write)} | self._view_of(values)
+        return {PARTS_KEY: plain_data.CapturedBases(write)} | self._view_of(values)
 
     def _view_of(self, values: Mapping[str, Any]) -> dict[str, Any]:
         sets = {name: value for name, value in values.items() if name in self._sets}
@@ -168,7 +168,7 @@ class ComposedState(ClassState):
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
         if not self.is_inherited:
             return super().pieces(view)
-        written: plain_data.CapturedBases = view[_PARTS_KEY]
+        written: plain_data.CapturedBases = view[PARTS_KEY]
         [write] = written.parts.values()
         return write()
 
@@ -178,8 +178,8 @@ class ComposedState(ClassState):
         Releases below `COMPOSES_STATE` read only the chunks. Calling `restore` with the chunks and then with the
         extension restores the whole state.
         """
-        (_, write_first), *others = view[_PARTS_KEY].parts.items()
-        rest = {**view, _PARTS_KEY: plain_data.CapturedBases(dict(others))}
+        (_, write_first), *others = view[PARTS_KEY].parts.items()
+        rest = {**view, PARTS_KEY: plain_data.CapturedBases(dict(others))}
         return write_first(), b"".join(super().pieces(rest))
 
     @property
@@ -235,9 +235,9 @@ def _detect(matches: Callable[[bytes], bool], chunks: Iterable[bytes]) -> tuple[
 
 
 def _is_composed(first: bytes) -> bool:
-    """Return whether a snapshot's first chunk starts a map whose first key is `_PARTS_KEY`."""
+    """Return whether a snapshot's first chunk starts a map whose first key is `PARTS_KEY`."""
     head = {0xDE: 3, 0xDF: 5}.get(first[0], 1) if first and first[0] in _MAP_BYTES else 0
-    return head > 0 and first.startswith(msgspec.msgpack.encode(_PARTS_KEY), head)
+    return head > 0 and first.startswith(msgspec.msgpack.encode(PARTS_KEY), head)
 
 
 def unsaved_attributes(machine: Any, initial: Mapping[str, object]) -> list[str]:

@@ -25,13 +25,15 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, dict[bytes, bytes]]).decode
 
 
 class RowChecks(Protocol):
-    """Raises if a converted row has lost something."""
+    """Records what a converted row has lost."""
 
-    def check_row(self, place: str, key: object, value: object, old: bytes, new: bytes) -> None: ...
+    def check_row(
+        self, table: str, key: object, old: bytes, new: bytes, again: Callable[[], bytes]
+    ) -> None: ...
 
     def has_changed_meaning(self, table: str) -> bool: ...
 
-    def check_key(self, place: str, old: bytes, new: bytes) -> None: ...
+    def check_key(self, table: str, old: bytes, new: bytes) -> None: ...
 
 
 class TableTakeover:
@@ -59,17 +61,17 @@ class TableTakeover:
         assert store is not None, f"{name} is a table"
         assert machine._state is not None, f"{name} is a table"
         store.store_standing()
-        place, table, hint = f"{machine.name}.{name}", store.tables[name], machine._state.saved_types[name]
+        table, hint = store.tables[name], machine._state.saved_types[name]
 
         def convert(packed: bytes, old: bytes) -> bytes:
-            key, value, new = convert_row(table.type, packed, old)
-            checks.check_row(place, key, value, old, new)
+            key, _, new = convert_row(table.type, packed, old)
+            checks.check_row(name, key, old, new, lambda: convert_row(table.type, packed, old)[2])
             return new
 
         batches: Iterable[Batch]
         if isinstance(saved, msgspec.Raw):
             batches = batches_of_dict(
-                table.type, hint, saved, lambda old, new: checks.check_key(place, old, new)
+                table.type, hint, saved, lambda old, new: checks.check_key(name, old, new)
             )
         else:
             head, rows = saved

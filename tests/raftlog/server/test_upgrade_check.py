@@ -94,7 +94,7 @@ async def test_a_class_that_rewrites_the_past_does_not_start_and_going_back_work
     changed = shop(REWRITES["a renamed field"])
     text = await refusal(data, changed)
     assert "Shop.sell({'name': 'tea', 'price': 250}) (entry " in text
-    assert "returned 250, and now returns 0. Item.price seems to be Item.cents" in text
+    assert "returned 250, and now returns 0. Item.price is gone" in text
     assert "Changed since: changed_shop.py:21, changed_shop.py:43. " in text
     assert await refusal(data, changed) == text, "a second try is no approval"
     assert await sell(data, shop()) == 500
@@ -108,7 +108,7 @@ async def test_a_class_that_rewrites_the_past_does_not_start_and_going_back_work
     "change, found",
     [
         ("a reordered enum", "Shop.bills[1] was OPEN before the change, and is DRAFT after it"),
-        ("a renamed attribute", "Shop.income seems to be Shop.turnover now"),
+        ("a renamed attribute", "Shop.income would be lost: it holds 250"),
     ],
 )
 async def test_a_change_of_what_is_stored_is_found_without_commands_after_the_snapshot(
@@ -128,7 +128,9 @@ async def test_accepting_all_results_accepts_no_rename(shop: Edit, tmp_path: Pat
     data = tmp_path / "n1"
     await sell(data, shop())
     renamed = shop(REWRITES["a renamed attribute"])
-    assert "seems to be Shop.turnover" in await refusal(data, renamed, accept_code="results")
+    async with Server(options(data, renamed.Shop, accept_code="results")) as server:
+        await until(lambda: "Shop has turnover instead" in str(server.status()))
+    assert await sell(data, shop()) == 500
 
 
 @pytest.mark.medium
@@ -142,7 +144,7 @@ async def test_stray_files_in_every_folder_change_nothing(shop: Edit, tmp_path: 
     litter(data)
     files = {*data.glob("*.snap"), *data.glob("*.part")}
     assert set(read_stored_sources(data, module.Shop, META_GROUP)[1]) == {"class.json", "changed_shop.py"}
-    assert "seems to be Shop.turnover" in await refusal(data, shop(REWRITES["a renamed attribute"]))
+    assert "Shop has turnover instead" in await refusal(data, shop(REWRITES["a renamed attribute"]))
     assert await sell(data, shop()) == 500
     assert files <= set(data.iterdir())
 
@@ -222,7 +224,7 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
                 asyncio.timeout(60),
             ):
                 await asyncio.Event().wait()
-        assert ended.group_contains(CannotServe, match="returned 250, and now returns 0. Item.price seems")
+        assert ended.group_contains(CannotServe, match="returned 250, and now returns 0. Item.price is gone")
         assert "serving" not in events
         assert "returned 250, and now returns 0" in await refusal(tmp_path / "c", changed), (
             "it has not run here"
@@ -432,7 +434,7 @@ async def test_a_renamed_attribute_is_found_without_the_old_class(shop: Edit, tm
             await client.call(old.Shop.sell, old.Item("tea", 250))
         await snapshot(server)
     next(data.glob("code/*/class.json")).unlink()
-    assert "Shop.income seems to be Shop.turnover" in await refusal(
+    assert "Shop.income would be lost: it holds 250" in await refusal(
         data, shop(REWRITES["a renamed attribute"])
     )
     async with Server(options(data, shop(ALLOWED["a removed attribute"]).Shop)) as server:

@@ -120,9 +120,7 @@ class Change(NamedTuple):
 
 
 REWRITES = {
-    "a renamed field": Change(
-        {"price": "cents"}, "returned 250, and now returns 0. Item.price seems to be Item.cents"
-    ),
+    "a renamed field": Change({"price": "cents"}, "returned 250, and now returns 0. Item.price is gone"),
     "a reordered enum": Change(
         {"    OPEN =": "    DRAFT = auto()\n    OPEN ="}, "State was renumbered: 1 was OPEN and is DRAFT"
     ),
@@ -134,7 +132,11 @@ REWRITES = {
         {"float:\n        return self.income": "float:\n        return self.income / 100"},
         "Shop.total() returned 250, and now returns 2.5",
     ),
-    "a renamed attribute": Change({"income": "turnover"}, "Shop.income seems to be Shop.turnover now"),
+    "a renamed attribute": Change({"income": "turnover"}, "Shop.income would be lost: it holds"),
+    "one attribute for another": Change(
+        {"sold: int": "largest: int", "self.sold += 1": "self.largest = item.price"},
+        "Shop has largest instead",
+    ),
     "another initial value": Change(
         {"limit: int = 100": "limit: int = 10"}, "Shop.limit was 100 before the change, and is 10"
     ),
@@ -159,7 +161,7 @@ REWRITES = {
     "a renamed command": Change({"def sell": "def buy"}, "@command(aliases=['sell'])"),
     "another type without a migration": Change(
         {"accounts: dict[str, int]": "accounts: dict[str, float]", "round(cents / 7)": "cents / 7"},
-        "The type of Shop.accounts has changed: raise `version`",
+        "The type of Shop.accounts has changed: name the `predecessor`",
     ),
     "another default in a migration that has run": Change(
         {"count integer not null": "count integer not null default 1"}, "append another one", SQL, SQL_CALLS
@@ -196,9 +198,6 @@ ALLOWED = {
     ),
     "a new field of an event": Change({"    of: int\n": "    of: int\n    late: bool = False\n"}),
     "a removed attribute": Change({"    limit: int = 100\n": ""}),
-    "one attribute for another": Change(
-        {"sold: int": "largest: int", "self.sold += 1": "self.largest = item.price"}
-    ),
     "a renamed command with its old name": Change(
         {
             "    @command\n    def sell": "    @command(aliases=['sell'])\n    def buy",

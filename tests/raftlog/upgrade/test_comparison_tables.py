@@ -6,10 +6,11 @@ from raftlog import CheckFailed, Machine, Table, check_upgrade, command, encode_
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.key_routes import keys_in_state
-from raftlog.machine.taking_over import renamed_attributes
+from raftlog.machine.taking_over.losses import NameReplaced
 from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
 from raftlog.upgrade.flatten import state_leaves
 from raftlog.upgrade.helper import HelperProcess, HelperState
+from raftlog.upgrade.replay import Replayer
 from tests.support.codes import code_named
 
 
@@ -61,10 +62,13 @@ def test_a_renamed_table_and_a_changed_last_row_are_found(new, problem):
         check_upgrade(InTable, new, FILL)
 
 
-@pytest.mark.parametrize("new", [Renamed, InTable])
-def test_a_renamed_table_is_found_in_a_snapshot_alone(new, tmp_path):
-    found = renamed_attributes.find_renamed_attribute(new, 0, lambda: snapshot_with(3), tmp_path)
-    assert found == ((new.name, "rows", "other") if new is Renamed else None)
+def test_a_renamed_table_is_found_in_a_snapshot_alone(tmp_path):
+    same, renamed = (
+        Replayer(new, versions=Versions(LEVEL, 1), folder=tmp_path) for new in (InTable, Renamed)
+    )
+    same.take_over(snapshot_with(3))
+    with pytest.raises(NameReplaced, match=r"InTable\.rows would be lost.* has other instead"):
+        renamed.take_over(snapshot_with(3))
 
 
 def test_samples_read_only_the_ends_of_a_table(monkeypatch):

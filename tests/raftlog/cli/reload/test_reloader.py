@@ -96,7 +96,9 @@ def test_a_single_node_keeps_serving_the_old_code_after_each_failure(project) ->
         developer.expect("the files have the running code again")
 
         developer.edit("shop/core.py", "sales", "orders")
-        developer.expect("Shop.sales seems to be Shop.orders now.*\nnot reloaded")
+        developer.expect(
+            "Shop.sales would be lost: it holds data, and Shop has orders instead.*\nnot reloaded"
+        )
         assert developer.call("prices") == [10]
         developer.edit("shop/core.py", "orders", "sales")
         developer.expect("the files have the running code again")

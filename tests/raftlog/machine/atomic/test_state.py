@@ -136,7 +136,7 @@ def test_an_atomic_class_keeps_the_default_that_a_field_was_added_with(before, a
     "change, dropped", [({"value": NarrowerRow}, "Shop.rows[...].count"), ({"name": "other"}, "Shop.rows")]
 )
 def test_what_is_dropped_is_reported_and_kept(before, after, change, dropped):
-    taken = take_over(old := filled(shop(before)), shop(after, **change))
+    taken = take_over(old := filled(shop(before)), shop(after, **change), accepts_loss="name" in change)
     assert taken.dropped == [dropped]
     kept = msgspec.msgpack.decode(b"".join(taken.old_attributes(snapshot(old))))
     assert kept == {"rows": msgspec.to_builtins(ROWS), "sold": 7}

@@ -1,0 +1,106 @@
+"""Fails a migration that forgets a value, or leaves an attribute with an initial value that varies."""
+
+import dis
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from types import CodeType
+
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_kinds import discard_machine, unwrapped_machine
+from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.stored_values.initial_values import find_varying_attribute
+
+_NO_OPS = ("NOP", "EXTENDED_ARG")
+
+
+def migrate_checked(new: StateMachine, old: StateMachine, make_new: Callable[[], StateMachine]) -> None:
+    """Initialize `new` from its predecessor `old`. `make_new` creates another instance like `new`.
+
+    Raises:
+        MachineRefused: `migrate` has neither assigned nor filled an attribute that was not copied, and that matters.
+    """
+    target, source = unwrapped_machine(new), unwrapped_machine(old)
+    cls, state, before = type(target), target._state, source._state
+    if state is None or before is None:  # only the classes know what their bytes mean
+        new._succeed(old)
+        return
+    copied, assigned = state.same_typed(before), _assigned_by_migrate(cls)
+    initial = {name: state.encode_attribute(target, name) for name in state.names if name not in copied}
+    objects = {name: getattr(target, name, None) for name in initial if name in state.live_names}
+    new._succeed(old)
+    untouched = [
+        name
+        for name, data in initial.items()
+        if name not in assigned
+        and (name not in objects or getattr(target, name, None) is objects[name])
+        and state.encode_attribute(target, name) == data
+    ]
+    if found := find_varying_attribute(cls, make_new if new is target else cls, untouched):
+        raise MachineRefused(
+            f"{cls.name}.{found[0]} would get another value on each node, because {found[1]}: give it a constant "
+            "default in the class body, or assign it in `migrate`"
+        )
+    # Without `migrate`, nothing can have moved a dropped value to a new name.
+    unfilled = () if hasattr(cls, "migrate") else untouched
+    added = [name for name in unfilled if name not in before.names and initial[name]]
+    dropped = [name for name in before.names if name not in state.names] if added else []
+    for name in _filled(source, [*(name for name in untouched if name in before.names), *dropped]):
+        if name in dropped:
+            raise MachineRefused(
+                f"{cls.name}.{name} would be lost, and the class has {', '.join(added)} instead: write "
+                f"`def migrate(self, old)`, and copy `old.{name}` there unless you want to drop it"
+            )
+        if before.encode_attribute(source, name) != initial[name]:
+            raise MachineRefused(
+                f"{cls.name}.{name} would lose its content: it is not copied, because its annotation differs or "
+                f"names another class object, and no `migrate` has assigned it. Fill it from `old.{name}` in "
+                f"`migrate`, or assign `self.{name}` there to start afresh"
+            )
+
+
+def _filled(machine: StateMachine, names: list[str]) -> list[str]:
+    """Return those attributes that no longer have their initial values."""
+    if not names or (state := machine._state) is None:
+        return []
+    fresh = type(machine)()
+    try:
+        return [
+            name
+            for name in names
+            if state.encode_attribute(machine, name) != state.encode_attribute(fresh, name)
+        ]
+    finally:
+        discard_machine(fresh)
+
+
+def _assigned_by_migrate(cls: type[StateMachine]) -> set[str]:
+    """Return each name that `migrate`, or a method that it names, assigns as `self.name`.
+
+    No state shows the assignment of a value that the attribute already has, as in `self.count = 0`.
+    """
+    assigned, methods = set[str](), ["migrate"]
+    for method in methods:
+        for base in cls.__mro__:
+            if (code := getattr(vars(base).get(method), "__code__", None)) is None or not code.co_argcount:
+                continue
+            for part in _with_nested(code):
+                steps = (step for step in dis.get_instructions(part) if step.opname not in _NO_OPS)
+                for load, step in pairwise(steps):
+                    # From Python 3.13 on, one instruction may load two variables.
+                    variable = (
+                        load.argval[-1] if isinstance(load.argval, tuple) and load.argval else load.argval
+                    )
+                    if variable != code.co_varnames[0] or not isinstance(step.argval, str):
+                        continue
+                    if step.opname == "STORE_ATTR":
+                        assigned.add(step.argval)
+                    elif step.argval not in methods:
+                        methods.append(step.argval)
+    return assigned
+
+
+def _with_nested(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _with_nested(constant)

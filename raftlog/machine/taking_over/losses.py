@@ -1,0 +1,69 @@
+"""`Losses`: what a takeover has found, and whether the new code may go on with that."""
+
+from typing import Final
+
+from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.stored_values.changes import Change, Kind
+
+WRITE_MIGRATION: Final = "name the `predecessor`, write `migrate` and raise `version`, which cannot be undone"
+_MAX_NAMED: Final = 5
+_WAYS_OUT: Final = {
+    Kind.REPLACED: f"to keep a value, keep its name, or {WRITE_MIGRATION}",
+    Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
+}
+
+
+class StateLost(Exception):
+    """A class can restore a snapshot only by changing or losing a part of it. The message names that part."""
+
+
+class NameReplaced(StateLost):
+    """Among the losses is a value whose class drops its name and adds another."""
+
+
+class Losses:
+    """The first change of each kind at each place. An approval covers them all, so a rejection names them together."""
+
+    def __init__(self, *, accepts_loss: bool, only_reads: bool) -> None:
+        self._accepts_loss = accepts_loss
+        self._only_reads = only_reads
+        self._changes: dict[tuple[Kind, str], Change] = {}
+        self.table = ""
+        """The table that is being checked."""
+        self.affected_tables: set[str] = set()
+
+    @property
+    def dropped(self) -> list[str]:
+        return list(dict.fromkeys(place for _, place in self._changes))
+
+    def add(self, change: Change) -> None:
+        self._changes.setdefault((change.kind, change.place), change)
+        if self.table:
+            self.affected_tables.add(self.table)
+
+    def add_problem(self, problem: str, where: str = "") -> None:
+        """Add a change that is described as "PLACE would ...", unless the description is empty."""
+        if problem:
+            place, would, rest = f"{where} {problem}".lstrip().partition(" would ")
+            self.add(Change(Kind.CHANGED, place, f"{would}{rest}".lstrip()))
+
+    def check(self) -> None:
+        """Raise SnapshotRefused if replicas would differ, and StateLost if a change lacks its approval."""
+        changes = [change for change in self._changes.values() if change.kind is not Kind.REMOVED]
+        if not self._only_reads and (varying := [each for each in changes if each.kind is Kind.VARIES]):
+            raise SnapshotRefused(
+                f"{_listed(varying)}. Give it a constant default in the class body, such as None, and assign the real "
+                "value in a command"
+            )
+        if changes and not self._accepts_loss:
+            kinds = {change.kind for change in changes}
+            ways = "; ".join(way for kind, way in _WAYS_OUT.items() if kind in kinds)
+            error = NameReplaced if Kind.REPLACED in kinds else StateLost
+            raise error(_listed(changes) + (ways and f" ({ways})"))
+
+
+def _listed(changes: list[Change]) -> str:
+    ordered = sorted(changes, key=lambda change: change.kind is not Kind.REPLACED)
+    texts = [f"{change.place} {change.detail}".rstrip() for change in ordered[:_MAX_NAMED]]
+    more = ", ".join(change.place for change in ordered[_MAX_NAMED:])
+    return "; ".join([*texts, f"further changes are in {more}"] if more else texts)
