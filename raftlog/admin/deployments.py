@@ -40,7 +40,7 @@ class GroupCode(msgspec.Struct, frozen=True, kw_only=True):
     since_index: Index
     since_time: Micros
     per_host: tuple[str, ...]
-    """The modules whose constants differ between hosts."""
+    """The modules, libraries and data files that differ between hosts."""
     standbys: tuple[Standby, ...]
     waits_for: str
     """What keeps a deployment from finishing, according to the leader."""
@@ -87,7 +87,7 @@ def describe_codes(codes: Iterable[GroupCode], total: int) -> Iterator[str]:
     for in_force, groups in by_code.items():
         since = time_text(max(group.since_time for group in groups))
         modules = ", ".join(sorted({module for group in groups for module in group.per_host}))
-        per_host = f", with each host's own constants in {modules}" if modules else ""
+        per_host = f", with each host's own {modules}" if modules else ""
         suffix = machines_suffix([group.machine for group in groups], total)
         yield f"code in force: {in_force} since {since}{per_host}{suffix}"
 

@@ -23,6 +23,7 @@ from raftlog.admin.record_groups import RECORD_GROUPS
 from raftlog.admin.split_progress import SPLITS
 from raftlog.admin.table_sizes import TABLE_SIZES
 from raftlog.core.ids import META_GROUP
+from raftlog.node.conditions import DEPLOYMENT_NOTICES
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.text import natural_key
 
@@ -160,7 +161,8 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
     yield from merge_messages({view.name: _group_warnings(view, views[0]) for view in views}, len(views))
     for answer in answers.values():
         if isinstance(answer, StatusReply):
-            yield from (f"{answer.name}: {impairment}" for impairment in answer.impairments)
+            notices = (each.sentence for each in answer.conditions if each.name in DEPLOYMENT_NOTICES)
+            yield from (f"{answer.name}: {text}" for text in (*answer.impairments, *dict.fromkeys(notices)))
         else:
             yield f"{answer}{if_unreachable if isinstance(answer, Unreachable) else ''}"
 

@@ -19,6 +19,8 @@ class Constraints(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node is a standby that has never known a leader: all nodes may have restarted with new code."""
     promotable_standbys: frozenset[NodeId] = frozenset()
     """On a leader, the followers that may become voters although their code is not in force."""
+    other_surroundings: frozenset[NodeId] = frozenset()
+    """On a leader, the followers with other libraries or settings. They never outvote what it has acknowledged."""
     prepared_switch: tuple[EntryId, bytes] | None = None
     """An entry, and the payload with which this node begins its term if it is elected with that last entry."""
     unreproduced: Unreproduced | None = None

@@ -13,6 +13,7 @@ import msgspec
 
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, Term
+from raftlog.core.versions import NAMES_ENVIRONMENT
 
 MARK: Final = b"mark state"
 """The payload of a mark."""
@@ -20,6 +21,8 @@ _LOGGED: Final = b"code:"
 """The prefix of a switch's or a record's payload. `NEW_HISTORY` may precede it."""
 RELEASE: Final = "the release"
 """The item of an environment that holds the value of `--release`. It never belongs to a host."""
+FILE_PREFIX: Final = "the file "
+"""How the name of a data file begins in an environment. Items without an article are libraries."""
 
 Surroundings: TypeAlias = tuple[tuple[str, str], ...]
 """The names and versions of Python, and of the libraries, variables and data files that a class may use, sorted."""
@@ -42,37 +45,61 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
     modules: tuple[tuple[str, int], ...] = ()
     """The name and hash of each module, sorted."""
     per_host: tuple[str, ...] = ()
-    """The modules, libraries and files that differ between hosts. Only digests check those, as they check variables."""
+    """The modules, libraries and files that differ between hosts. Only digests check those, as they check variables.
+
+    In a node's own code, these are the parts that its operator has named.
+    """
     environment: Surroundings | None = None
     """The libraries, the data files and the release's name. None below `NAMES_ENVIRONMENT`, and outside a node."""
     former: "Code | None" = None
     """The identity that release 0.5.0 gives the same sources, if that is another. No log holds this field."""
 
     def __str__(self) -> str:
-        return f"{self.spec} ({self.id})" if self.id else self.spec
+        text = f"{self.spec} ({self.id})" if self.id else self.spec
+        return f"{text} of release {name}" if (name := dict(self.environment or ()).get(RELEASE)) else text
 
     @property
     def id_of_all_hosts(self) -> str:
         """The name by which an operator approves this code once, whatever constants each host has."""
         return f"{self.logic:016x}"
 
+    @property
+    def parts(self) -> set[str]:
+        """The names of the modules, and of the items of the environment."""
+        return {name for name, _ in (*self.modules, *(self.environment or ()))}
+
     def may_run(self, in_force: "Code") -> bool:
         """Return whether a node with this code may run the entries of the code `in_force`."""
         if self.former is not None and in_force.environment is None and self.former.may_run(in_force):
             return True
-        return self.logic == in_force.logic and self.differing_modules(in_force) <= set(in_force.per_host)
+        return self.logic == in_force.logic and self.differences(in_force) <= set(in_force.per_host)
+
+    def differences(self, other: "Code") -> set[str]:
+        """Return the names of the parts that differ, or that only one of the two codes has."""
+        return self.differing_modules(other) | self.differing_environment(other)
 
     def differing_modules(self, other: "Code") -> set[str]:
-        """Return the names of the modules that differ, or that only one of the two has."""
         return {name for name, _ in set(self.modules) ^ set(other.modules)}
+
+    def differing_environment(self, other: "Code") -> set[str]:
+        """Return the items that differ. An environment that is not named differs from none."""
+        if self.environment is None or other.environment is None:
+            return set()
+        return {name for name, _ in set(self.environment) ^ set(other.environment)}
+
+    def at_level(self, level: int) -> "Code":
+        """Return this code as the nodes of a feature level know it."""
+        if level >= NAMES_ENVIRONMENT:
+            return self
+        return msgspec.structs.replace(self.former or self, environment=None, per_host=self.per_host)
 
 
 def common_code(codes: Sequence[Code], per_host: Iterable[str] = ()) -> Code:
     """Return a code that all `codes` may run. They have the same logic, and may also differ in `per_host`."""
     first = codes[0]
     assert all(code.logic == first.logic for code in codes), f"no code is common to {codes}"
-    differing = {*per_host, *(name for code in codes for name in first.differing_modules(code))}
-    return msgspec.structs.replace(first, per_host=tuple(sorted(differing)))
+    differing = {*per_host, *(name for code in codes for name in first.differences(code))}
+    return msgspec.structs.replace(first, per_host=tuple(sorted(differing)), former=None)
 
 
 class Marked(msgspec.Struct, frozen=True, array_like=True):
@@ -171,13 +198,29 @@ class Stage(IntEnum):
     """The node's class cannot take over the state."""
 
 
+class Evidence(msgspec.Struct, frozen=True):
+    """What a node that does not run the code in force knows of the acknowledged state."""
+
+    results_known_to: Index = 0
+    """The last entry whose results the node has in its own records, or in a snapshot."""
+    state_known_to: Index = 0
+    """The last entry after which the node has a snapshot, or its own digest of the state."""
+    is_complete: bool = False
+    """Whether the node has certainly acknowledged nothing later, because it was stopped cleanly."""
+    results_verified_to: Index = 0
+    """The index up to which the results of the node's helper are known to be right."""
+    state_verified_to: Index = 0
+    is_exact: bool = False
+    """Whether the helper has the sources, libraries, data files and release of the code in force."""
+
+
 class CodeReport(msgspec.Struct, frozen=True):
     """What a follower tells its leader, repeatedly, for as long as the follower waits for something."""
 
     group: GroupId
     term: Term
     code: Code | None = None
-    """The node's code, unless that is in force."""
+    """The node's code. A node that runs the code in force sends it only for a while, to introduce itself."""
     stage: Stage = Stage.RUNS
     has_state: bool = True
     """Whether the node or its helper process follows the log with the code in force."""
@@ -194,6 +237,14 @@ class CodeReport(msgspec.Struct, frozen=True):
     """How long the node's rehearsal took."""
     lacks_code: bool = False
     """Whether the node has no state because it cannot run the code in force, and not because a replay has differed."""
+    is_founder: bool = False
+    """Whether the group was formed with this node, so that whatever differs belongs to its host."""
+    is_new: bool = False
+    """Whether the node has started without entries of this group, and has never run them."""
+    surroundings: int | None = None
+    """A hash of the node's `Surroundings`, in an introduction."""
+    evidence: Evidence | None = None
+    """None from a node that runs the code in force, and from release 0.5.0."""
 
 
 class Crossing(msgspec.Struct, frozen=True):
@@ -207,6 +258,10 @@ class Crossing(msgspec.Struct, frozen=True):
     """Whether the leader has a snapshot at the mark, for nodes that cannot run the old code."""
     is_orphaned: bool = False
     """Whether no reachable node can run the old code."""
+    acknowledged_to: Index | None = None
+    """Without a node that runs the old code: the last entry that any node is known to have acknowledged."""
+    is_complete: bool = False
+    """Whether all voters were stopped cleanly, so that nobody has seen the outcome of a later entry."""
 
 
 class CodeNotice(msgspec.Struct, frozen=True):
@@ -239,7 +294,7 @@ class CodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """What keeps a deployment from finishing. Only the leader knows."""
 
 
-def format_modules(names: Collection[str], limit: int = 5) -> str:
-    """Format module names for a message, as in `shop, shop.rates and 3 more`."""
+def format_names(names: Collection[str], limit: int = 5) -> str:
+    """Format the names of a code's parts for a message, as in `shop, shop.rates and 3 more`."""
     omitted = len(names) - limit
     return ", ".join(sorted(names)[:limit]) + (f" and {omitted} more" if omitted > 0 else "")

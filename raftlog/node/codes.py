@@ -24,6 +24,9 @@ T = TypeVar("T")
 class Helper(Protocol):
     """An `OldState` that does not block the event loop. Each method may raise `OldCodeUnusable`."""
 
+    code: Code | None
+    """The code that really runs: the old code's logic, with the constants and the environment that it finds here."""
+
     async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None: ...
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress: ...
@@ -49,12 +52,8 @@ class Codes(Protocol):
         """Return whether the operator lets this code take over, even with a loss or after an unverified replay."""
         ...
 
-    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
-        """Return whether a later start could run this class in a helper."""
-        ...
-
     async def open(self, setup: Setup) -> Helper:
-        """Start a helper with the code in `setup`. Raises OldCodeUnusable if the node never had that code."""
+        """Start a helper with the logic of the code in `setup`. Raises OldCodeUnusable if the node never had that."""
         ...
 
     async def on_in_force(self, group: GroupId) -> None:
@@ -77,9 +76,6 @@ class NoCodes:
     def is_accepted(self, code: Code) -> bool:
         return False
 
-    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
-        return True
-
     async def open(self, setup: Setup) -> Helper:
         raise OldCodeUnusable("this node keeps no sources")
 
@@ -94,6 +90,7 @@ class LocalHelper:
     """A `Helper` in the node's own process, for a class that is imported there."""
 
     def __init__(self, make: Callable[[], StateMachine], setup: Setup, offload: Offload) -> None:
+        self.code = setup.code
         self._offload = offload
         self._state = _guarded(OldState, make, setup)
 

@@ -64,9 +64,12 @@ class Notice(StrEnum):
     COSTLY_CACHE = auto()
     DEPLOYMENT_WAITS = auto()
     HANDLERS_WAIT = auto()
+    HOST_DIFFERS = auto()
     LARGE_ATTRIBUTE = auto()
+    STATE_UNVERIFIED = auto()
     TABLES_REBUILT = auto()
     TIMER_FAILED = auto()
+    VALUES_DROPPED = auto()
     # Of the node.
     FOLLOWER_DISK_FULL = auto()
     JOINING = auto()
@@ -82,6 +85,10 @@ class Notice(StrEnum):
     SPLIT_TRIAL = auto()
     STARTING = auto()
     SUBSCRIBER_LIMIT = auto()
+
+
+DEPLOYMENT_NOTICES = frozenset((Notice.HOST_DIFFERS, Notice.STATE_UNVERIFIED, Notice.VALUES_DROPPED))
+"""The notices of nodes that work fully. The cluster's status shows them with the deployments."""
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -113,5 +120,6 @@ def impairments(conditions: Iterable[Condition]) -> tuple[str, ...]:
 
     A standby is not impaired. The cluster's status names standbys with their deployment (`raftlog.admin.deployments`).
     """
-    impairing = (condition for condition in conditions if condition.name is not Problem.CODE_NOT_IN_FORCE)
+    harmless = {Problem.CODE_NOT_IN_FORCE, *DEPLOYMENT_NOTICES}
+    impairing = (condition for condition in conditions if condition.name not in harmless)
     return tuple(dict.fromkeys(condition.sentence for condition in impairing))

@@ -3,17 +3,24 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from typing import Final
 
 from raftlog.core.ids import GroupId
 from raftlog.node.context import NodeContext
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
 from raftlog.node.replica import Replica, Replicas
-from raftlog.transport.peer.connection_log import OnEvent
+from raftlog.node.snapshots.schedule import SnapshotAttempts
+from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.failpoints import FailpointError
+
+_REPORT_SECONDS: Final = 2.0
+"""How often the progress of the last snapshots is logged."""
+_MAX_STALLS: Final = 15
+"""The number of consecutive reports without progress after which the node stops anyway."""
 
 
 class Drain:
-    """Transfers a node's leaderships, and then lets its pending requests end."""
+    """Transfers a node's leaderships, lets its pending requests end, and then saves its states."""
 
     def __init__(
         self,
@@ -33,7 +40,7 @@ class Drain:
     async def run(self, grace: float) -> None:
         """Transfer leadership, reject new commands and reads, and wait until the pending ones are answered.
 
-        Waits at most `grace` seconds.
+        Waits at most `grace` seconds for that. Then takes the last snapshots, for as long as those make progress.
         """
         if self._context.failpoints.armed:
             await self._context.failpoints.hit("node.before_drain", FailpointError)
@@ -42,12 +49,27 @@ class Drain:
                 await self._transfer_leaderships()
                 self._reject_new_requests()
                 await self._idle.wait()
-                await asyncio.gather(
-                    *(replica.state.snapshot_before_stop() for replica in self._replicas.values())
-                )
         except TimeoutError:
             self._reject_new_requests()
             self._on_event("timed out waiting for pending requests", {"grace_seconds": grace})
+        await self._take_last_snapshots()
+
+    async def _take_last_snapshots(self) -> None:
+        replicas = list(self._replicas.values())
+        async with asyncio.TaskGroup() as tasks:
+            pending = {tasks.create_task(replica.state.snapshot_before_stop()) for replica in replicas}
+            progress, stalls = list[SnapshotAttempts](), 0
+            while pending and (pending := (await asyncio.wait(pending, timeout=_REPORT_SECONDS))[1]):
+                earlier, progress = progress, [replica.snapshot_schedule.progress for replica in replicas]
+                if (stalls := stalls + 1 if progress == earlier else 0) >= _MAX_STALLS:
+                    self._on_event("stops without a last snapshot, which makes no progress", WARNING)
+                    break
+                written = sum(each.written for each in progress if each.writing)
+                self._on_event(
+                    "writes a last snapshot before it stops", {"groups": len(pending), "bytes": written}
+                )
+            for task in pending:
+                task.cancel()
 
     def check_idle(self) -> None:
         """Let `run` go on if no request is pending any more."""

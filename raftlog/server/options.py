@@ -139,6 +139,10 @@ class ServeOptions:
     """When a snapshot is due, and how much of the log before it is kept."""
     accept_code: str = ""
     """Comma-separated fingerprints of changed classes that may run despite failing the upgrade check."""
+    release: str = ""
+    """The name of your release, equal on all hosts. A new name is a deployment, whatever else has changed."""
+    per_host: str = ""
+    """Comma-separated modules, libraries and data files that differ between hosts on purpose."""
     check_seconds: float = 10.0
     """Seconds to spend comparing a changed class with its predecessor. 0 disables the check.
 

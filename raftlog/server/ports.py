@@ -93,7 +93,13 @@ class Ports:
 
     def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
         """Return what identifies classes, and runs earlier code from the data directory at `folder`."""
-        return None if folder is None else StoredCodes(folder, self._options.accepted_codes, on_in_force)
+        if folder is None:
+            return None
+        options = self._options
+        per_host = [name for item in options.per_host.split(",") if (name := item.strip())]
+        return StoredCodes(
+            folder, options.accepted_codes, on_in_force, release=options.release.strip(), per_host=per_host
+        )
 
     def pinned_imports(self) -> AbstractContextManager[object]:
         """Return a context manager within which editing a class's files changes nothing."""

@@ -70,6 +70,10 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The first code that the log has named, as far as this node knows. Records then outlast a change of `sources`."""
     accepted_to: Index = 0
     """The index up to which an operator has accepted a replay that differs from the digests in the log."""
+    has_stopped: bool = False
+    """Whether no record can be missing, because the replica is new or has stopped cleanly since its last entry."""
+    notices: tuple[tuple[str, str], ...] = ()
+    """The names and sentences of the notices about deployments that no operator has acknowledged yet."""
 
 
 class ResultRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -21,26 +21,35 @@ class SimCodes:
         self.stored: dict[Code, Callable[[], StateMachine]] = {}
         self.modules: dict[str, int] = {}
         """The hashes of the host's settings modules."""
+        self.environment: dict[str, str] = {}
+        """The host's libraries and data files, and the name of its release."""
+        self.per_host: tuple[str, ...] = ()
         self.dropped: list[bytes] = []
 
     def code_of(self, make: Callable[[], StateMachine]) -> Code:
         code = code_of(make if isinstance(make, type) else type(make()))
         code = replace(code, modules=tuple(sorted((*code.modules, *self.modules.items()))))
         self.stored[code] = make
-        return code
+        return self._on_host(code)
+
+    def _on_host(self, code: Code) -> Code:
+        environment = tuple(sorted(self.environment.items()))
+        return replace(code, environment=environment, per_host=self.per_host) if code.id else code
 
     def is_accepted(self, code: Code) -> bool:
         return False
 
-    def can_keep(self, make: Callable[[], StateMachine]) -> bool:
-        return True
-
     async def open(self, setup: Setup) -> Helper:
         assert setup.code is not None, "a node runs its own class without the port"
-        for code, make in self.stored.items():
-            if code.spec == setup.code.spec and code.may_run(setup.code):
-                return _SimHelper(make, setup, InlineOffload())
-        raise OldCodeUnusable(f"this node has no sources of {setup.code}")
+        wanted = setup.code
+        if not (
+            alike := [code for code in self.stored if (code.spec, code.logic) == (wanted.spec, wanted.logic)]
+        ):
+            raise OldCodeUnusable(f"this node has no sources of {wanted}")
+        code = next((code for code in alike if code.may_run(wanted)), alike[-1])
+        helper = _SimHelper(self.stored[code], setup, InlineOffload())
+        helper.code = self._on_host(code)
+        return helper
 
     async def on_in_force(self, group: GroupId) -> None:
         """Do nothing: no old sources need to be removed."""

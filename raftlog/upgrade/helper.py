@@ -22,10 +22,12 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
@@ -191,9 +193,14 @@ class ProcessHelper:
     """One group's state in a `HelperProcess`, as a `raftlog.node.codes.Helper`."""
 
     def __init__(self, process: HelperProcess, handle: int, folder: str) -> None:
+        self.code: Code | None = None
         self._process = process
         self._handle = handle
         self._folder = folder
+
+    async def environment(self) -> Mapping[str, str]:
+        """Return the libraries and data files that the old code finds now."""
+        return await self._process.ask(Call(_States.environment, self._handle))
 
     async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None:
         async for piece in pieces:
@@ -318,6 +325,9 @@ class _States:
 
     def dependencies(self, handle: int) -> Mapping[str, str]:
         return LocalState(self._states[handle].applier).dependencies()
+
+    def environment(self, handle: int) -> Mapping[str, str]:
+        return environment_of(self._states[handle].applier.class_versions.newest)
 
     def close(self, handle: int) -> None:
         if (restoring := self._restoring.pop(handle, None)) is not None:

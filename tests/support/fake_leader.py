@@ -27,6 +27,7 @@ class FakeLeader:
         self.state = SimpleNamespace(
             node=1, term=2, membership=members, settings=Settings(), snapshot=NOTHING, disk=disk
         )
+        self.state.memberships = [SimpleNamespace(index=0, membership=members)]
         self.voters = {*members.voters, *members.outgoing}
         self.silent = set(random.sample(range(2, 7), 2))
         peers = [SimpleNamespace(id=id, silent=id in self.silent) for id in range(2, 7)]

@@ -251,6 +251,22 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "data or cannot verify its state. `settings` says that constants which differ from other nodes' belong to this "
     "host. Separate several values with commas.",
 )
+@click.option(
+    "--release",
+    metavar="NAME",
+    default="",
+    envvar="RAFTLOG_RELEASE",
+    show_envvar=True,
+    help="The name of your release, equal on all hosts, such as an image's tag. A new name is a deployment, so it "
+    "covers changes that raftlog cannot see, such as settings and environment variables.",
+)
+@click.option(
+    "--per-host",
+    metavar="NAMES",
+    default="",
+    help="Modules, libraries and data files that differ between hosts on purpose, separated by commas. No result may "
+    "depend on them, and their changes are no deployment.",
+)
 @retention_options
 @click.option(
     "--drain",
@@ -304,9 +320,10 @@ def command(
     --initial-cluster only forms. Use the same command to restart the node later. A data directory belongs to one node
     for ever; a directory that is in use, is incomplete or has another node's files is rejected.
 
-    On SIGTERM the node transfers its leadership and finishes the requests in progress. Stopping the node immediately
-    loses no acknowledged write either. SIGHUP stops only a node that was started in a terminal. Certificates and the
-    access list are reloaded when they change; all other settings are read only at startup.
+    On SIGTERM the node transfers its leadership, finishes the requests in progress, and writes a snapshot of your
+    classes. Stopping the node immediately loses no acknowledged write either, but the next start must replay the log.
+    SIGHUP stops only a node that was started in a terminal. Certificates and the access list are reloaded when they
+    change; all other settings are read only at startup.
 
     See `raftlog docs deployment`.
     """

@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from raftlog.core.digests import ALIGNED_INTERVAL, Checkpoint, Difference, Digests
 from raftlog.core.ids import Index, NodeId
@@ -94,12 +93,16 @@ class DigestComparison:
         """Return the leader's checkpoint for followers to compare: at the disputed index, or else the latest."""
         return own.latest if self.disputed is None else own.checkpoint(self.disputed)
 
-    def agreed_checkpoints(self, quorum: Quorum, own: Digests) -> tuple[Checkpoint, ...]:
+    def agreed_checkpoints(
+        self, quorum: Quorum, own: Digests, outranked: frozenset[NodeId] = frozenset()
+    ) -> tuple[Checkpoint, ...]:
         """Return checkpoints on which a quorum agrees with the leader: at the disputed index, and the newest.
 
         The newest is accompanied by an aligned checkpoint, because a busy follower may already have dropped the
-        newest.
+        newest. If only `outranked` followers would overrule the leader, its own checkpoint counts as agreed.
         """
+        if outranked and (dissenters := self._dissenting_quorum(quorum, own)) and dissenters <= outranked:
+            return tuple(filter(None, [self.reference(own)]))
         newest = 0 if own.latest is None else own.latest.index
         agreed = quorum.committed(lambda node: newest if node == self._node else self._agreed_index(node))
         candidates = [own.aligned_before(agreed), own.checkpoint(agreed)]
@@ -112,29 +115,23 @@ class DigestComparison:
     def _agreed_index(self, node: NodeId) -> Index:
         return self._followers[node].agreed if node in self._followers else 0
 
-    def is_overruled(self, quorum: Quorum, own: Digests) -> bool:
-        """Return whether a quorum shares a digest that differs from the leader's, whose state is then wrong."""
-        if self.disputed is None:
-            return False
-        own_digest = own.at(self.disputed)
-        reported_digests = {
-            follower.at_disputed_index.digest
-            for follower in self._followers.values()
-            if follower.at_disputed_index is not None
-        }
-        return any(
-            quorum.agrees(partial(self._has_digest, digest))
-            for digest in sorted(reported_digests)
-            if digest != own_digest
-        )
+    def is_overruled(self, quorum: Quorum, own: Digests, outranked: frozenset[NodeId] = frozenset()) -> bool:
+        """Return whether a quorum shares a digest that differs from the leader's, whose state is then wrong.
 
-    def _has_digest(self, digest: int, node: NodeId) -> bool:
-        follower = self._followers.get(node)
-        return (
-            follower is not None
-            and follower.at_disputed_index is not None
-            and follower.at_disputed_index.digest == digest
-        )
+        A quorum of only `outranked` followers proves nothing: their surroundings explain the difference.
+        """
+        return not self._dissenting_quorum(quorum, own) <= outranked
+
+    def _dissenting_quorum(self, quorum: Quorum, own: Digests) -> set[NodeId]:
+        """Return the followers that share another digest than the leader's, if they are a quorum."""
+        if self.disputed is None:
+            return set()
+        by_digest: dict[int | None, set[NodeId]] = {}
+        for node, follower in self._followers.items():
+            if follower.at_disputed_index is not None:
+                by_digest.setdefault(follower.at_disputed_index.digest, set()).add(node)
+        by_digest.pop(own.at(self.disputed), None)
+        return next((nodes for nodes in by_digest.values() if quorum.agrees(nodes.__contains__)), set())
 
     @property
     def differences(self) -> tuple[Difference, ...]:

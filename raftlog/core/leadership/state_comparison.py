@@ -122,7 +122,7 @@ class StateComparison:
     def _add(self, node: NodeId, digest: StateDigest) -> bool:
         """Record a digest and report new findings. If a quorum differs from the leader, fence it and return True."""
         state, quorum = self._state, self._state.membership.quorum
-        self.tally.add(node, digest, quorum)
+        self.tally.add(node, digest, quorum, state.constraints.other_surroundings)
         for finding in self.tally.findings:
             state.fence.record(finding)
         if new_differences := self.tally.new_differences():
@@ -203,8 +203,13 @@ class StateTally:
         """Return the verdict to send to a follower, or None if its state is not known to be wrong."""
         return self._verdicts.get(peer)
 
-    def add(self, node: NodeId, digest: StateDigest, quorum: Quorum) -> None:
-        """Record a node's digest, and issue verdicts once enough digests are known."""
+    def add(
+        self, node: NodeId, digest: StateDigest, quorum: Quorum, outranked: frozenset[NodeId] = frozenset()
+    ) -> None:
+        """Record a node's digest, and issue verdicts once enough digests are known.
+
+        A quorum of only `outranked` followers does not overrule the leader, and gets the leader's state instead.
+        """
         if digest.index != self.index or node in self._digests:
             return
         self._digests[node] = digest
@@ -215,11 +220,12 @@ class StateTally:
             if peer_digest.digest == own_digest.digest:
                 self._equal[peer] = self.index
         if self._in_parts:
-            self._issue_verdicts(own_digest, quorum)
+            self._issue_verdicts(own_digest, quorum, outranked)
 
-    def _issue_verdicts(self, own_digest: StateDigest, quorum: Quorum) -> None:
+    def _issue_verdicts(self, own_digest: StateDigest, quorum: Quorum, outranked: frozenset[NodeId]) -> None:
         """Mark the differing followers as wrong, if a quorum shares the leader's state or no quorum agrees at all."""
-        by_quorum = self._has_quorum(own_digest.digest, quorum)
+        majority = {node for node, each in self._digests.items() if self._has_quorum(each.digest, quorum)}
+        by_quorum = self._node in majority or (bool(majority) and majority <= outranked)
         if not by_quorum and not self._no_quorum_agrees(quorum):
             return
         for difference in self.differences:
@@ -253,7 +259,8 @@ class StateTally:
             (
                 difference
                 for difference in self.differences
-                if self._has_quorum(self._digests[difference.node].digest, quorum)
+                if difference.node not in self._verdicts
+                and self._has_quorum(self._digests[difference.node].digest, quorum)
             ),
             None,
         )

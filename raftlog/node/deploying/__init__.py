@@ -7,7 +7,10 @@ begins a term with the switch. An attempt that fails leaves no switch in the log
 
 - `deployer`: a replica's side of all this, and its messages to the leader. Start here.
 - `standby`: follows the log with the earlier code, rehearses, and crosses.
-- `switching`: the leader decides on the next code, and conducts the crossing.
+- `switching`: the leader decides when to switch, and conducts the crossing.
+- `candidates`: which code comes next, and in which parts the hosts may differ.
+- `evidence`: whose replay may cross when no node runs the code in force.
+- `takeover_check`, `restore_check`: the node's class loses nothing of a state, in a crossing or after a restore.
 
 `raftlog.node.codes` is the port through which a node identifies its classes, and reaches earlier code.
 """

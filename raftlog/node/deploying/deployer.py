@@ -4,7 +4,11 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Final
 
+import msgspec
+import xxhash
+
 from raftlog.core.deployment import (
+    RELEASE,
     Code,
     CodeNotice,
     CodeReport,
@@ -15,16 +19,18 @@ from raftlog.core.deployment import (
     Switch,
     common_code,
     encode_record,
+    format_names,
 )
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
-from raftlog.core.versions import LOGS_CODE
+from raftlog.core.versions import LOGS_CODE, NAMES_ENVIRONMENT
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.call_history import call_history
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.node.conditions import Condition, Notice, Problem
+from raftlog.node.deploying.restore_check import RestoreCheck
 from raftlog.node.deploying.standby import Standby
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.replica_health import ReplicaHealth
@@ -42,7 +48,7 @@ _LIFETIME_TIMEOUTS: Final = 2
 class Deployer:
     """Connects a replica with its `Standby`, its `Marks` and, while it leads, its `Switching`.
 
-    A follower that runs the code in force, and waits for nothing, sends no message.
+    A follower that runs a user's class introduces itself to each leader. If it then waits for nothing, it is silent.
     """
 
     def __init__(
@@ -70,7 +76,13 @@ class Deployer:
         self._last_standby: Standby | None = None
         """The standby from before a fetched snapshot, whose findings the next one keeps."""
         self._task: asyncio.Task[object] | None = None
-        self._is_accepted = self._codes.is_accepted(self._applier.gate.code)
+        own = self._applier.gate.code
+        self._accepts_replay = self._accepts_loss = self._codes.is_accepted(own)
+        self._surroundings = xxhash.xxh3_64_intdigest(
+            msgspec.msgpack.encode((self.marks.surroundings, own.modules, own.environment))
+        )
+        is_restored = self._is_empty_at_start and recovered.last > 0 and self._applier.gate.checks_code
+        self._restore_check = RestoreCheck(replica, on_event) if is_restored and own.id else None
         self._has_served = False
         """Whether the node has been ready in this group, as a standby or with its own code."""
         self._announced: Deployment | None = None
@@ -85,9 +97,12 @@ class Deployer:
         self._notice_at: Micros = 0
         self._sent: tuple[NodeId | None, CodeReport | None] = None, None
         self._send_at: Micros = 0
+        self._introduction: tuple[object, Micros] = None, 0
+        """The occasion of the last introduction, and when that introduction ends."""
         # On the leader.
         self.switching: Switching | None = None
         self._reports: dict[NodeId, tuple[CodeReport, Micros]] = {}
+        self._introductions: dict[NodeId, CodeReport] = {}
         self._notified: dict[NodeId, CodeNotice] = {}
         self._notify_at: Micros = 0
         self._listed: tuple[Index, int] = 0, 0
@@ -97,10 +112,14 @@ class Deployer:
     def _prepare_first_switch(self) -> None:
         """Let the first entry of a new history name its leader's code, so that no state is ever without one."""
         if self._is_empty_at_start and self._logs_code:
-            own = self._applier.gate.code
             per_host = () if self._inherited is None else self._inherited.code.per_host
-            code = common_code([own], dict(own.modules).keys() & per_host)
+            code = common_code([self._own_code], self._own_code.parts.intersection(per_host))
             self._raft.constrain(prepared_switch=(self._first_entry_follows, self._switch_to(code, None)))
+
+    @property
+    def _own_code(self) -> Code:
+        """The node's code, as far as the group's feature level can name it."""
+        return self._applier.gate.code.at_level(self._state.membership.versions.level)
 
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
@@ -125,6 +144,8 @@ class Deployer:
         if deployment is not None and deployment.since < self._state.membership.new_history_at:
             self._inherited = deployment
             self._prepare_first_switch()
+        if self._restore_check is not None:
+            self._restore_check.begin(deployment, accepts_loss=self._accepts_loss)
 
     @property
     def _switches_in_history(self) -> int:
@@ -142,7 +163,11 @@ class Deployer:
         earlier = self._last_standby
         self.stop_standing_by()
         standby = self.standby = Standby(
-            self._replica, self._on_event, self._take_over, is_accepted=self._is_accepted
+            self._replica,
+            self._on_event,
+            self._take_over,
+            accepts_replay=self._accepts_replay,
+            accepts_loss=self._accepts_loss,
         )
         standby.learn(deployment)
         if earlier is None:
@@ -181,13 +206,21 @@ class Deployer:
             self.standby.wake()
 
     def accept(self) -> list[str]:
-        """Let the node's code take over in spite of the standby's failure, and return that failure."""
-        standby = self.standby
-        if standby is None or standby.stage is not Stage.FAILED:
-            return []
-        self._is_accepted, self._last_standby = True, None
-        self._replica.rebuild()
-        return [standby.problem.partition(". ")[0]]
+        """Let the node's code take over in spite of the problem that the status shows, and return that problem."""
+        standby, switching = self.standby, self.switching
+        if self._restore_check is not None and (problem := self._restore_check.problem):
+            self._restore_check.begin(None, accepts_loss=True)
+            return [problem.partition(". ")[0]]
+        if standby is not None and standby.stage is Stage.FAILED:
+            self._accepts_replay |= standby.has_unproved_replay
+            self._accepts_loss |= not standby.has_unproved_replay
+            self._last_standby = None
+            self._replica.rebuild()
+            return [standby.problem.partition(". ")[0]]
+        if switching is not None and switching.doubt:
+            switching.accepts_doubt = True
+            return [switching.doubt]
+        return []
 
     # -- what the replica may do
 
@@ -232,6 +265,8 @@ class Deployer:
 
     @property
     def stage(self) -> Stage:
+        if self._restore_check is not None and self._restore_check.problem:
+            return Stage.FAILED
         if (standby := self._reported_standby) is None:
             return Stage.RUNS
         return Stage.OUTDATED if self._is_outdated else standby.stage
@@ -260,10 +295,10 @@ class Deployer:
     @property
     def why_not_ready(self) -> str:
         """Why this replica keeps its node from being ready, or ""."""
-        if self.standby is None:
-            return "the node has yet to verify its state against the log" if self.obstacle else ""
         if self.stage is Stage.FAILED:
             return "the node's code cannot take over the state: see `raftlog status`"
+        if self.standby is None:
+            return "the node has yet to verify its state against the log" if self.obstacle else ""
         return "" if self.is_serving_by_proxy else "the node prepares to switch to its new code"
 
     @property
@@ -310,6 +345,8 @@ class Deployer:
     @property
     def problem(self) -> str:
         """A sentence about what needs an operator, or ""."""
+        if self._restore_check is not None and self._restore_check.problem:
+            return self._restore_check.problem
         if self.standby is not None:
             return "" if self._is_outdated else self.standby.problem or self.why_stuck
         if self.deployment is None and self.switching is not None and self.switching.waits_for:
@@ -325,19 +362,38 @@ class Deployer:
             yield Condition(
                 Problem.CODE_NOT_IN_FORCE, "its code is not in force, so it only votes and stores entries"
             )
+        elif differences := self._unnamed_differences:
+            yield Condition(
+                Notice.HOST_DIFFERS,
+                f"it differs from other nodes in {format_names(differences)}, so a change of that is no deployment, "
+                "and no result may depend on it. Install the same on all hosts, or confirm that with --per-host",
+            )
+
+    @property
+    def _unnamed_differences(self) -> set[str]:
+        """The libraries and files in which a node runs other than the code in force, without its operator's word."""
+        own, deployment = self._applier.gate.code, self.deployment
+        if deployment is None or not self.is_in_force:
+            return set()
+        return own.differing_environment(deployment.code) - set(own.per_host)
 
     @property
     def status(self) -> CodeStatus | None:
         """The code in force and the node's own, for operators; None if the node names no code."""
         if not self._applier.gate.checks_code:
             return None
-        deployment = self.deployment
+        deployment, own = self.deployment, self._applier.gate.code
+        # The same sources have the same fingerprint, which alone would not show why the node stands by.
+        differences = (
+            set() if deployment is None or self.is_in_force else own.differing_environment(deployment.code)
+        )
+        changed = format_names(differences - {RELEASE}) if deployment and own.id == deployment.code.id else ""
         return CodeStatus(
             in_force="" if deployment is None else str(deployment.code),
             since=0 if deployment is None else deployment.since,
             since_time=0 if deployment is None else deployment.log_time,
             per_host=() if deployment is None else deployment.code.per_host,
-            own=str(self._applier.gate.code),
+            own=f"{own} with changes in {changed}" if changed else str(own),
             stage=self.stage.name.lower(),
             waits_for="" if self.switching is None else self.switching.waits_for,
         )
@@ -372,6 +428,10 @@ class Deployer:
         now = self._context.clock.monotonic()
         if isinstance(frame, CodeReport):
             self._reports[sender] = frame, now
+            if frame.surroundings is not None:
+                self._introductions[sender] = frame
+            elif frame.stage is not Stage.RUNS:
+                self._introductions.pop(sender, None)
         elif not self._raft.leads:
             if not frame.is_served and (self._notice is None or self._notice.is_served):
                 self._send_at = now
@@ -388,11 +448,14 @@ class Deployer:
             campaigns_undeferred=self.standby is not None and not self._has_known_leader,
             holds_version=self._is_unchecked or self.standby is not None or self._is_taking_over,
         )
+        if self._restore_check is not None and state.log.last != self._first_entry_follows:
+            self._restore_check.end()
         if not self._logs_code:
             return
         if self.switching is not None and (not self._raft.leads or self.switching.term != state.term):
             self.switching.end()
             self.switching, self._reports, self._notified = None, {}, {}
+            self._raft.constrain(other_surroundings=frozenset())
         if self.standby is None and not self._is_restoring:
             self._last_standby = None  # the fetched snapshot was of the node's own code
             self._note_deployment()
@@ -449,51 +512,74 @@ class Deployer:
             self._is_prepared = False
 
     def _own_report(self) -> CodeReport:
-        state, standby, deployment = self._state, self._reported_standby, self.deployment
+        state, standby = self._state, self._reported_standby
         if standby is None:
-            may = self._replica.may
-            is_usable = may.inspect and not self._replica.is_to_be_replaced
-            return CodeReport(
-                state.group,
-                state.term,
-                code=self._applier.gate.code if deployment is None and is_usable else None,
-                has_state=may.apply,
-                stage=Stage.RUNS if may.apply else Stage.FAILED,
-                is_verified=not self.marks.wants_record,
-                marked=self.marks.own,
-            )
+            return self._report_of_runner()
+        is_founder = self._is_founder
         return CodeReport(
             state.group,
             state.term,
-            self._applier.gate.code,
+            self._own_code,
             self.stage,
             has_state=not standby.why_no_state,
-            may_differ=self._may_differ,
+            may_differ=self._codes.hosts_differ or is_founder,
             marked=None if standby.why_no_state else standby.marked,
             crossed=None if self.standby is None else standby.crossed,
             cannot_cross=None if self.standby is None else standby.cannot_cross,
             crossing_time=standby.crossing_time,
             lacks_code=bool(standby.why_no_state) and not standby.has_differed,
+            is_founder=is_founder,
+            is_new=self._is_new,
+            evidence=standby.evidence,
         )
+
+    def _report_of_runner(self) -> CodeReport:
+        state, replica, deployment = self._state, self._replica, self.deployment
+        may = replica.may
+        is_usable = may.inspect and not replica.is_to_be_replaced
+        introduces = self._introduces(is_usable=is_usable)
+        return CodeReport(
+            state.group,
+            state.term,
+            code=self._own_code if is_usable and (introduces or deployment is None) else None,
+            has_state=may.apply and not replica.is_to_be_replaced,
+            stage=Stage.RUNS if may.apply else Stage.FAILED,
+            is_verified=not self.marks.wants_record,
+            marked=self.marks.own,
+            lacks_code=Standing.STOPPED in replica.standings,
+            surroundings=self._surroundings if introduces else None,
+            evidence=None if may.apply else replica.evidence(state.snapshot.index),
+        )
+
+    def _introduces(self, *, is_usable: bool) -> bool:
+        """Return whether to tell the leader what the node's class runs on: for a while, or until the log names that."""
+        state, deployment, now = self._state, self.deployment, self._context.clock.monotonic()
+        if not self._applier.gate.code.id:
+            return False
+        occasion = state.term, self._raft.leader, deployment and deployment.since, is_usable
+        if occasion != self._introduction[0]:
+            self._introduction = occasion, now + _LIFETIME_TIMEOUTS * state.settings.election_timeout
+        return self._raft.leads or now < self._introduction[1] or self._lacks_environment
 
     @property
-    def _may_differ(self) -> bool:
-        """Whether constants that differ from the code in force belong to this host, and are no deployment.
+    def _lacks_environment(self) -> bool:
+        """Whether the log could name the environment of a user's code, and has yet to do so."""
+        code = None if self.deployment is None else self.deployment.code
+        is_due = self._state.membership.versions.level >= NAMES_ENVIRONMENT
+        return is_due and code is not None and bool(code.id) and code.environment is None
 
-        That is so for the nodes that a log begins with, and for the second node of a cluster. But a node that waits
-        for a deployment of this class in another group knows better.
-        """
+    @property
+    def _is_new(self) -> bool:
+        """Whether the node has never run this group. A node that awaits its class in another group is in a rollout."""
         deployment = self.deployment
-        if self._codes.hosts_differ:
-            return True
         if deployment is None or self._announced is not None or not self._is_empty_at_start:
             return False
-        is_second = len(set(self._state.membership.voters) - {self._state.node}) == 1
-        return (
-            (self.marks.is_founder or is_second)
-            and self._switches_in_history <= len(self._state.membership.ids)
-            and not self._context.awaits_deployment(self._applier.gate.code)
-        )
+        is_early = self._switches_in_history <= len(self._state.membership.ids)
+        return is_early and not self._context.awaits_deployment(self._applier.gate.code)
+
+    @property
+    def _is_founder(self) -> bool:
+        return self.marks.is_founder and self._is_new
 
     def stands_by_for_deployment(self, code: Code) -> bool:
         """Return whether this replica has `code`, and stands by although it has a past."""
@@ -535,21 +621,38 @@ class Deployer:
             and state.membership.member(node)
         }
         reports = {node: report for node, (report, _) in self._reports.items()}
+        if standby is None and self.marks.has_no_past:  # the group is still being formed
+            reports |= {
+                node: msgspec.structs.replace(each, is_founder=True)
+                for node, each in reports.items()
+                if each.is_new
+            }
         reports[state.node] = self._own_report()
+        introductions = {
+            node: report
+            for node, report in (*self._introductions.items(), (state.node, reports[state.node]))
+            if report.term == state.term and report.surroundings is not None and state.membership.member(node)
+        }
+        elsewhere = (
+            node for node, report in introductions.items() if report.surroundings != self._surroundings
+        )
+        has_acknowledged = standby is None and self._replica.may.vouch
         self._raft.constrain(
-            promotable_standbys=self._promotable_standbys(reports) if len(reports) > 1 else frozenset()
+            promotable_standbys=self._promotable_standbys(reports) if len(reports) > 1 else frozenset(),
+            other_surroundings=frozenset(elsewhere if has_acknowledged else ()),
         )
         # The leader decides only once it knows the code in force at the end of its log.
         applied = self._replica.applied if standby is None else standby.known_to
         is_current = state.log.term_at(applied) == state.term and applied >= switching.switch_index
         if switching.crossing is not None or (is_current and not self._is_restoring):
             if state.committed >= switching.switch_index and (standby is None or self.deployment is not None):
-                switching.run(self.deployment, reports, now)
+                codes = {node: each.code for node, each in introductions.items() if each.code is not None}
+                switching.run(self.deployment, reports, codes, now)
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
                 self._log_acceptance(switching, now)
                 self.marks.lead(reports, now)
         elif standby is not None and (
-            runners := [node for node, each in reports.items() if each.stage is Stage.RUNS]
+            runners := [node for node, each in reports.items() if each.stage is Stage.RUNS and each.has_state]
         ):
             switching.hand_over(runners, now)
         self._notify(switching, reports, now)
@@ -611,5 +714,11 @@ class Deployer:
             if is_due and state.group == META_GROUP and peer in reports and not reports[peer].has_state:
                 if self._applier.group_list.changes:
                     self._context.send(self._applier.group_list, peer)
-        if waiting or is_standby or switching.crossing is not None or self.deployment is None:
+        if (
+            waiting
+            or is_standby
+            or switching.crossing is not None
+            or self.deployment is None
+            or self._lacks_environment
+        ):
             self._context.schedule_full_run_at(self._notify_at, now)

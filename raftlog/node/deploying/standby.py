@@ -6,11 +6,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from raftlog.core.deployment import (
-    MARK,
     Code,
     Crossing,
     Deployment,
+    Evidence,
     Marked,
     Stage,
     Switch,
@@ -23,11 +25,12 @@ from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.taking_over.old_state import OldCodeUnusable, Progress, Setup
-from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
+from raftlog.machine.taking_over.takeover import TakenOver
 from raftlog.node.codes import Helper, LocalHelper
+from raftlog.node.conditions import Notice
+from raftlog.node.deploying.takeover_check import MANUAL, Rejected, TakeoverCheck
 from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
@@ -43,13 +46,17 @@ _MAX_CATCH_UP_ROUNDS: Final = 10
 """The batches after which a helper that cannot keep up with the load counts as caught up. A crossing waits for it."""
 _STALL_TIME: Final[Micros] = 300_000_000
 """How long a rehearsal may spend on one piece before the log is compacted in spite of it."""
+_UNPROVED: Final = "it runs in another environment here, and no digest of the state confirms its replay"
 _SEARCH_BYTES: Final = 1 << 20
 _STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
-_MANUAL: Final = "`raftlog docs class-upgrades`"
 
 
-class _Differs(OldCodeUnusable):
-    """A replay contradicts what was acknowledged, so that repeating it is useless."""
+class _Unproved(OldCodeUnusable):
+    """A replay cannot be shown to give what was acknowledged, so that repeating it is useless."""
+
+
+class _Differs(_Unproved):
+    """A replay contradicts what was acknowledged."""
 
 
 class _Replay:
@@ -64,14 +71,42 @@ class _Replay:
         self.marked: Marked | None = None
         self.next_code: Code | None = None
         """The code of the next entry, once the helper has refused that entry."""
-        self.has_commands = False
-        """Whether commands have run since the last mark."""
-        self.results_unverified = self.state_unverified = False
-        """Whether commands have run since the last digest of this kind that the node or the log had recorded."""
+        self.is_exact = True
+        """Whether the helper has run all entries with their own sources and environment."""
+        self._last_command: Index = 0
+        self.results_to = self.state_to = self.index
+        """The indexes up to which a snapshot, the node's own records or the log's digests vouch for the replay."""
 
     @property
     def index(self) -> Index:
         return 0 if self.meta is None else self.meta.last.index
+
+    @property
+    def is_reliable(self) -> bool:
+        """Whether the state may replace that of a node which has really run the commands."""
+        return self.is_exact or min(self.results_to, self.state_to) >= self.index
+
+    def run_as(self, code: Code) -> None:
+        """Note that the helper runs the entries of a code."""
+        self.is_exact &= self.helper.code is not None and self.helper.code.may_run(code)
+
+    def advance(self, entry: Entry) -> None:
+        """Note the next entry. One without commands is as well verified as the entry before it."""
+        if entry.kind is EntryKind.COMMANDS:
+            self._last_command = entry.index
+        else:
+            self.results_to += self.results_to == entry.index - 1
+            self.state_to += self.state_to == entry.index - 1
+
+    def confirm(self, logged: Marked | None, at: Index) -> None:
+        """Note that the replay, which is at the index `at`, does not contradict the digests of its last mark."""
+        if logged is None or self.marked is None or self.marked.index != logged.index:
+            return
+        index = at if self._last_command < logged.index else logged.index
+        if logged.results is not None:
+            self.results_to = max(self.results_to, index)
+        if self.marked.can_compare_state(logged):
+            self.state_to = max(self.state_to, index)
 
 
 class Standby:
@@ -90,7 +125,8 @@ class Standby:
         on_event: OnEvent,
         on_own_turn: Callable[[Manifest, RestoredState | None], None],
         *,
-        is_accepted: bool,
+        accepts_replay: bool,
+        accepts_loss: bool,
     ) -> None:
         """`on_own_turn` gets the snapshot from which the own class goes on, and its state if that is restored."""
         self._replica = replica
@@ -101,8 +137,8 @@ class Standby:
         self._codes = replica.context.codes
         self._on_event = on_event
         self._on_own_turn = on_own_turn
-        self._is_accepted = is_accepted
-        self._takeover = Takeover(replica.applier, accepts_loss=is_accepted)
+        self._accepts_replay = accepts_replay
+        self._takeover = TakeoverCheck(replica, accepts_loss=accepts_loss)
         self._changed = asyncio.Event()
         self._base: Manifest | None = None
         self._replay: _Replay | None = None
@@ -132,8 +168,12 @@ class Standby:
         self._unusable: dict[Code, str] = {}
         """Why, for each code whose helper has failed for good."""
         self._failure = ""
-        self._dropped = ""
-        """A warning about what the last crossing has dropped from the state."""
+        self.has_unproved_replay = False
+        """Whether the standby has failed because of a replay with its own class, and not because of a loss."""
+        self._has_deferred = False
+        """Whether the standby has once left a crossing without the old code to a node that knows more."""
+        self._notices: dict[Notice, str] = {}
+        """What operators should know of the last crossing, once its switch is in the log."""
 
     # -- for the deployer
 
@@ -141,6 +181,19 @@ class Standby:
     def marked(self) -> Marked | None:
         """The helper's digests at the last mark."""
         return None if self._replay is None else self._replay.marked
+
+    @property
+    def evidence(self) -> Evidence:
+        """What the node knows of the acknowledged state, and how much its helper has verified."""
+        known, replay = self._replica.evidence(self._base_index), self._replay
+        return msgspec.structs.replace(
+            known,
+            results_verified_to=self._base_index
+            if replay is None
+            else max(replay.results_to, self._base_index),
+            state_verified_to=self._base_index if replay is None else max(replay.state_to, self._base_index),
+            is_exact=replay is not None and replay.is_exact,
+        )
 
     @property
     def problem(self) -> str:
@@ -172,7 +225,7 @@ class Standby:
             earlier._takeover,
         )
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
-        self.has_differed = earlier.has_differed
+        self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -192,7 +245,7 @@ class Standby:
                 attempts = 0
             except OldCodeUnusable as error:
                 attempts += 1
-                if isinstance(error, _Differs) or self._replay is None or attempts >= _MAX_ATTEMPTS:
+                if isinstance(error, _Unproved) or self._replay is None or attempts >= _MAX_ATTEMPTS:
                     self._give_up_state(error)
                     code = None
                 else:
@@ -234,6 +287,7 @@ class Standby:
         if code in self._unusable:
             raise OldCodeUnusable(self._unusable[code])
         replay = self._replay = await self._open(code)
+        replay.run_as(code)
         rounds = 0
         while replay.next_code is None:
             if await self._take_own_turn():
@@ -256,6 +310,8 @@ class Standby:
             elif not has_entries:
                 await self._wait()
         if replay.index > self._base_index:
+            if not replay.is_reliable:
+                raise _Unproved(_UNPROVED)
             await self._store(replay)
         if await self._take_own_turn():
             return None
@@ -269,7 +325,7 @@ class Standby:
             code,
             applier.first_versions,
             applier.skipped,
-            1 << 62 if code is None and self._is_accepted else applier.gate.checks_digests_after,
+            1 << 62 if code is None and self._accepts_replay else applier.gate.checks_digests_after,
             "" if folder is None else str(folder),
         )
         if code is None:
@@ -283,7 +339,7 @@ class Standby:
             helper.close()
             raise
         self._replica.stand_by(self._base_index)
-        is_unchecked = code is None and self._is_accepted
+        is_unchecked = code is None and self._accepts_replay
         return _Replay(
             helper,
             self._base,
@@ -300,9 +356,17 @@ class Standby:
                 and self._applier.gate.may_run(switch.code)
             ):
                 await self._apply(replay, entries[:position])
-                replay.next_code = replay.next_code or switch.code
+                if replay.next_code is None:
+                    self._compare(replay, switch.marked, "the log's")
+                    replay.next_code = switch.code
                 return
         await self._apply(replay, entries)
+
+    def _compare(self, replay: _Replay, marked: Marked | None, whose: str) -> None:
+        """Compare the helper's digests at its last mark with digests that it has not seen. Raises _Differs."""
+        if marked is not None and replay.marked is not None and (kind := replay.marked.difference(marked)):
+            raise _Differs(f"the old code no longer gives {whose} {kind} here")
+        replay.confirm(marked, replay.index)
 
     async def _apply(self, replay: _Replay, entries: Sequence[Entry]) -> None:
         """Pass entries to the helper, check their outcome, and publish their events."""
@@ -318,6 +382,13 @@ class Standby:
             replay.digest = replayed.digest
             self._queue.publish(entry.index, replayed.emitted, replayed.emitted_size)
             self._replica.report_applied(entry, replayed.digest, self._now)
+        if progress.replayed and progress.deployment is not None:
+            replay.run_as(progress.deployment.code)
+        if (
+            progress.next_code is not None
+            and (switch := record_in(entries[len(progress.replayed)])) is not None
+        ):
+            replay.confirm(switch.marked, replay.index)  # the helper compares the digests before the code
         self.learn(progress.deployment)
         if progress.groups is not None:
             self._applier.adopt_group_list(progress.groups)
@@ -329,16 +400,9 @@ class Standby:
     def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:
         """Compare an entry's outcome with the node's own records. The helper has compared it with the log's."""
         replayed, expected = progress.replayed[position], replay.expected
-        if entry.kind is EntryKind.COMMANDS:
-            replay.has_commands = replay.results_unverified = replay.state_unverified = True
-        elif (record := record_in(entry)) is not None and (logged := record.marked) is not None:
-            if not replay.has_commands:
-                replay.results_unverified &= logged.results is None
-                own = progress.marked
-                is_compared = own is not None and own.can_compare_state(logged)
-                replay.state_unverified &= not is_compared
-        if entry.kind is EntryKind.NO_OP and entry.payload == MARK:
-            replay.has_commands = False
+        replay.advance(entry)
+        if (record := record_in(entry)) is not None:
+            replay.confirm(record.marked, entry.index)
         if expected is None:
             return
         try:
@@ -348,8 +412,8 @@ class Standby:
             return
         if mismatch is not None:
             raise _Differs(f"{mismatch.text}. {self._replica.replay.describe_changes()}".removesuffix(". "))
-        replay.results_unverified &= expected.results_equal_at < entry.index
-        replay.state_unverified &= expected.state_equal_at < entry.index
+        replay.results_to = max(replay.results_to, expected.results_equal_at)
+        replay.state_to = max(replay.state_to, expected.state_equal_at)
 
     def _give_up_state(self, error: OldCodeUnusable) -> None:
         self.why_no_state = str(error)
@@ -401,8 +465,14 @@ class Standby:
     def wanted_snapshot(self) -> Index:
         """The min index of the snapshot that the standby needs from the leader now, or 0.
 
-        Only a peer's snapshot lets it compact its log, since a helper's state is not verified at any time.
+        Only a peer's snapshot lets it compact its log, since a helper's state is not verified at any time. A
+        snapshot voids the node's own records, so it must include all that those cover.
         """
+        wanted = self._needed_snapshot
+        return wanted and max(wanted, self.evidence.results_known_to)
+
+    @property
+    def _needed_snapshot(self) -> Index:
         if not self.why_no_state or self.deployment is None:
             is_long = self.crossing is None and self._should_compact
             return self._base_index + 1 if is_long else 0
@@ -441,9 +511,18 @@ class Standby:
                     await self._apply(replay, entries)
                 else:
                     await self._wait()
-            if (replay.results_unverified or replay.state_unverified) and not self._is_accepted:
-                what = "results" if replay.results_unverified else "state"
-                raise _Differs(f"no digest of the final {what} is recorded to compare with")
+            # Nobody has seen the outcome of the commands that followed a clean stop of all nodes.
+            needed = (crossing.is_complete and crossing.acknowledged_to) or replay.index
+            if min(replay.results_to, replay.state_to) < needed and not self._accepts_replay:
+                if (
+                    self.evidence.results_known_to < (crossing.acknowledged_to or 0)
+                    and not self._has_deferred
+                ):
+                    self.cannot_cross, self._has_deferred = crossing.at, True
+                    self._context.schedule_full_run()
+                    return
+                what = "results" if replay.results_to < needed else "state"
+                raise _Unproved(f"no digest of the final {what} is recorded to compare with")
             if self._base is not None and not await self._rehearse(
                 self._context.wal.snapshots.stream(self._base)
             ):
@@ -451,11 +530,13 @@ class Standby:
                 return
             await self._cross(crossing, replay)
         except OldCodeUnusable as error:
-            self.cannot_cross, self.stage = crossing.at, Stage.FAILED
+            self.cannot_cross, self.stage, self.has_unproved_replay = crossing.at, Stage.FAILED, True
+            member = self._state.membership.member(self._state.node)
             self._fail(
                 f"no node can run the code in force ({why_no_state}), and a replay with the new code is not known to "
-                f"give what was acknowledged: {error}. Start a node with the old code and environment, or accept the "
-                f"new outcome with `raftlog accept` ({_MANUAL})"
+                f"give what was acknowledged: {error}. To keep that, start {(member and member.name) or 'this node'} "
+                "with the previous release, and deploy again once it is ready. Or serve the new outcome with "
+                f"`raftlog accept` ({MANUAL})"
             )
         finally:
             self._replay = self._busy_since = None
@@ -495,25 +576,15 @@ class Standby:
         self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool = False
     ) -> TakenOver | None:
         """Restore a stream with the node's own class. If that fails, say why, and return None."""
-        code, restore = (
-            self._applier.gate.code,
-            self._takeover.rehearse if is_rehearsal else self._takeover.restore,
-        )
         try:
-            return await self._context.offload.feed(pieces, restore)
-        except SnapshotRefused as error:
-            reason, remedy = str(error), ""
-        except StateLost as loss:
-            reason, remedy = (
-                str(loss),
-                f". If that is intended, start the nodes with --accept-code {code.id_of_all_hosts}",
+            return await self._takeover.restore(pieces, is_rehearsal=is_rehearsal)
+        except Rejected as reason:
+            self.stage = Stage.FAILED
+            code = self._applier.gate.code
+            self._fail(
+                f"its code {code} cannot take over the state, so the old code stays in force: {reason}"
             )
-        self.stage = Stage.FAILED
-        self._fail(
-            f"its code {code} cannot take over the state, so the old code stays in force: "
-            f"{reason.removesuffix(f' ({_MANUAL})')}{remedy} ({_MANUAL})"
-        )
-        return None
+            return None
 
     def _fail(self, problem: str) -> None:
         self._failure = problem
@@ -522,7 +593,8 @@ class Standby:
 
     async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
         """Get the state at the mark into a snapshot and into the own class. Without `replay`, it is the base."""
-        self.cannot_cross, taken = None, None
+        self.cannot_cross, self._notices, taken = None, {}, None
+        doubt = "" if replay is None or self.why_no_state else self._describe_doubt(crossing, replay)
         # Without the old code, only the earlier base has what the new code drops.
         written_by_old_code = self._base if self.why_no_state else None
         unused, self._crossed_state = self._crossed_state, None
@@ -540,9 +612,14 @@ class Standby:
             else:
                 has_crossed = await self._store(replay, restore)
             if has_crossed and taken is not None:
-                await self._report_dropped(taken, written_by_old_code or self._base)
+                old = written_by_old_code or self._base
+                assert old is not None, "a crossing leaves a base"
+                dropped = await self._takeover.keep_dropped(taken, old)
+                self._notices = {Notice.VALUES_DROPPED: dropped, Notice.STATE_UNVERIFIED: doubt}
+                for sentence in filter(None, self._notices.values()):
+                    self._on_event(sentence, WARNING)
                 self.crossed, self._crossed_state = crossing.at, taken.state
-        except _Differs:
+        except _Unproved:
             raise  # a snapshot of the leader's may yet come in time
         except BaseException:
             self.cannot_cross = crossing.at
@@ -553,6 +630,17 @@ class Standby:
             self._context.schedule_full_run()
             if taken is not None and taken.state is not self._crossed_state:
                 self._discard(taken.state)
+
+    def _describe_doubt(self, crossing: Crossing, replay: _Replay) -> str:
+        """Say which acknowledged outcomes the leader's replay may have changed unnoticed, or return ""."""
+        needed = (crossing.is_complete and crossing.acknowledged_to) or replay.index
+        verified_to = min(replay.results_to, replay.state_to)
+        if not self._replica.raft.leads or replay.is_exact or verified_to >= needed:
+            return ""
+        return (
+            f"no node was running the code in force, so the entries {verified_to + 1} to {needed} were replayed in "
+            "another environment. No recorded result has changed, but no digest confirms the state: check your data"
+        )
 
     def _discard(self, state: RestoredState | None) -> None:
         """Remove the files of a restored state that will not be used, in the background."""
@@ -565,24 +653,13 @@ class Standby:
             return True
         while (current := self.crossing) is not None and current.at == crossing.at:
             if current.marked is not None:
-                if kind := replay.marked.difference(current.marked):
-                    raise _Differs(f"the old code no longer gives the leader's {kind} here")
+                if not self._replica.raft.leads:
+                    self._compare(replay, current.marked, "the leader's")
+                    if not replay.is_reliable:
+                        raise _Unproved(_UNPROVED)
                 return True
             await self._wait()
         return False
-
-    async def _report_dropped(self, taken: TakenOver, old: Manifest | None) -> None:
-        if taken.dropped:
-            assert old is not None, "a crossing leaves a base"
-            keep = partial(self._codes.keep_dropped, self._applier.group, old.meta.last.index)
-            place = await self._context.offload.feed(
-                self._context.wal.snapshots.stream(old),
-                lambda pieces: keep(taken.old_attributes(pieces)),
-            )
-            self._dropped = (
-                f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}"
-            )
-            self._on_event(self._dropped, WARNING)
 
     async def _store(
         self,
@@ -631,8 +708,11 @@ class Standby:
         if code is None or not self._applier.gate.may_run(code):
             self._discard(state)
             return False
-        with first_run(bool(self._dropped) and self._replica.raft.leads):
-            show(f"warning: {self._dropped}\n")
+        for name, sentence in self._notices.items() if state is not None else ():
+            if sentence:
+                self._replica.replay.add_notice(name, sentence)
+                with first_run(self._replica.raft.leads):
+                    show(f"warning: {sentence}\n")
         self._on_own_turn(base, state if state is not None and state.at == base.meta.last else None)
         return True
 

@@ -2,22 +2,41 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
 from raftlog.core.deployment import (
+    FILE_PREFIX,
+    RELEASE,
     Code,
     CodeReport,
     Crossing,
     Deployment,
+    Marked,
     Stage,
-    common_code,
-    format_modules,
+    format_names,
 )
 from raftlog.core.ids import Index, Micros, NodeId
-from raftlog.core.quorum import Quorum
 from raftlog.core.ready import Proposed, TransferBegun
+from raftlog.core.versions import NAMES_ENVIRONMENT
+from raftlog.node.deploying.candidates import (
+    Candidate,
+    candidate_of,
+    choose_code,
+    is_same_release,
+    named_anew,
+    with_admitted_hosts,
+)
+from raftlog.node.deploying.evidence import (
+    Reports,
+    Verdict,
+    acknowledged_to,
+    evidence_in,
+    is_complete,
+    judge_replay,
+)
+from raftlog.node.deploying.takeover_check import MANUAL
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
@@ -32,48 +51,13 @@ _MAX_RETRY: Final[Micros] = 300_000_000
 _FIRST_SWITCH_TIMEOUTS: Final = 10
 """Election timeouts for which a log's first switch waits for members that do not respond."""
 
-Reports = Mapping[NodeId, CodeReport]
-
-
-class Candidate(NamedTuple):
-    """A code that some voters offer, and those voters."""
-
-    code: Code
-    voters: Collection[NodeId]
-
-
-def choose_code(in_force: Code, reports: Reports, quorum: Quorum) -> Candidate | None:
-    """Return the code that most voters are prepared to run instead of `in_force`, if any voter is.
-
-    Voters count together if they differ only in constants that belong to their hosts. That is so for the modules that
-    are known to, for new modules, and on the operator's word. It is also assumed if each voter has other constants and
-    none runs the code in force, because no such group could serve otherwise.
-    """
-    offers = {
-        node: (report, report.code)
-        for node in quorum.voters
-        if (report := reports.get(node)) and report.code and report.stage in (Stage.READY, Stage.OUTDATED)
-    }
-    all_differ = len({code.modules for _, code in offers.values()}) == len(quorum.voters)
-    shared = {name for name, _ in in_force.modules} - set(in_force.per_host)
-    candidates = []
-    for _, own in offers.values():
-        alike = {
-            node: code
-            for node, (report, code) in offers.items()
-            if code.logic == own.logic
-            and (all_differ or report.may_differ or shared.isdisjoint(code.differing_modules(own)))
-        }
-        kept = set(in_force.per_host).intersection(name for name, _ in own.modules)
-        candidates.append(Candidate(common_code([own, *alike.values()], kept), list(alike)))
-    return max(candidates, key=lambda candidate: len(candidate.voters), default=None)
-
 
 class Switching:
     """The deployments of one leadership.
 
     Invariants: while `crossing` is set, the leader appends nothing after its mark; a switch to code that the leader's
-    own class does not run is appended only by a node that has crossed.
+    own class does not run is appended only by a node that has crossed; no node stores a helper's state at the mark
+    before the leader has published its digests in `crossing`.
     """
 
     def __init__(
@@ -92,6 +76,13 @@ class Switching:
         self._elected_at = replica.context.clock.monotonic()
         self.crossing: Crossing | None = None
         self._candidates: Collection[NodeId] = ()
+        self._needs_agreement = False
+        """Whether the leader's replay is unproved, so that a quorum of replays must give its digests."""
+        self._dissenters: set[NodeId] = set()
+        """The nodes whose digests were needed to confirm the leader's replay, and have differed."""
+        self.doubt = ""
+        """Why the leader's replay may not cross without an operator, or ""."""
+        self.accepts_doubt = False
         self._deadline: Micros = 0
         self._is_handing_over = False
         self._transfers = Counter[NodeId]()
@@ -104,17 +95,30 @@ class Switching:
         self.is_stuck = False
         """Whether this leader cannot run commands, and expects no node to do so soon."""
 
-    def run(self, deployment: Deployment | None, reports: Reports, now: Micros) -> None:
-        """Take the next step. `reports` includes the leader's own, and `deployment` is the last in its log."""
-        self.is_stuck = False
+    def run(
+        self, deployment: Deployment | None, reports: Reports, introduced: Mapping[NodeId, Code], now: Micros
+    ) -> None:
+        """Take the next step.
+
+        Args:
+            deployment: the last deployment in the leader's log.
+            reports: the recent reports, including the leader's own.
+            introduced: the codes of the members that run the code in force, as far as they have told this leader.
+        """
+        self.is_stuck, self.doubt = False, ""
         if self._raft.role.transfer_target is not None:
             return
         if self.crossing is not None:
             self._conduct(self.crossing, self._without_fetches(reports), now)
         elif deployment is None:
-            self._name_first_code(reports, now)
-        elif not self._admit_hosts(deployment, reports, now):
-            self._begin_if_due(deployment, reports, now)
+            codes = {node: report.code for node, report in reports.items() if report.code is not None}
+            self.waits_for = self._name_code(None, codes, (), now)
+        else:
+            appended = self.switch_index
+            wait = self._record_hosts(deployment.code, reports, introduced, now)
+            if self.switch_index == appended:
+                self._begin_if_due(deployment, reports, now)
+                self.waits_for = self.waits_for or wait
 
     def hand_over(self, successors: Sequence[NodeId], now: Micros) -> bool:
         """Begin a transfer of leadership, to another successor than last time: that one's disk may hang."""
@@ -139,40 +143,50 @@ class Switching:
 
     # -- switches without a crossing
 
-    def _name_first_code(self, reports: Reports, now: Micros) -> None:
-        """Name the code of a log from an earlier release, once the members agree on it."""
-        state = self._state
-        codes = {node: report.code for node, report in reports.items() if report.code is not None}
-        own = codes.get(state.node)
-        if own is None:
-            return
-        is_late = now >= self._elected_at + _FIRST_SWITCH_TIMEOUTS * state.settings.election_timeout
-        if others := {node: code for node, code in codes.items() if code.logic != own.logic}:
-            self.waits_for = f"all nodes to run the same code: {self._describe_differences(own, others)}"
-        elif codes.keys() >= set(state.membership.ids) or (
-            is_late and state.membership.quorum.agrees(codes.__contains__)
-        ):
-            self.append_switch(common_code([own, *codes.values()]), now)
+    def _record_hosts(
+        self, in_force: Code, reports: Reports, introduced: Mapping[NodeId, Code], now: Micros
+    ) -> str:
+        """Record in the log how the hosts differ, if that has changed. Return what this waits for, if anything."""
+        if not _runs(reports[self._state.node]):
+            return ""
+        standbys = {node: report for node, report in reports.items() if not _runs(report)}
+        if (admitting := with_admitted_hosts(in_force, standbys)).per_host != in_force.per_host:
+            self.append_switch(admitting, now)
+        elif in_force.id and self._state.membership.versions.level >= NAMES_ENVIRONMENT:
+            codes = {node: code for node, code in introduced.items() if code.environment is not None}
+            return self._name_code(in_force, codes, standbys, now)
+        return ""
 
-    def _admit_hosts(self, deployment: Deployment, reports: Reports, now: Micros) -> bool:
-        """Let nodes run the code in force although their constants differ, if those belong to their hosts."""
-        in_force = deployment.code
-        alike = [
-            report.code
-            for report in reports.values()
-            if report.may_differ and report.code is not None and report.code.logic == in_force.logic
-        ]
-        if reports[self._state.node].stage is not Stage.RUNS or all(code.may_run(in_force) for code in alike):
-            return False
-        self.append_switch(common_code([in_force, *alike], in_force.per_host), now)
-        return True
+    def _name_code(
+        self, in_force: Code | None, codes: Mapping[NodeId, Code], standbys: Collection[NodeId], now: Micros
+    ) -> str:
+        """Name the code that the members run, if the log says less about it. Return what this waits for.
+
+        The log of an earlier release names no code, or no environment. Any log may excuse a library that is now equal.
+        """
+        state = self._state
+        if (own := codes.get(state.node)) is None:
+            return ""
+        if others := {node: code for node, code in codes.items() if not is_same_release(code, own)}:
+            return f"all nodes to run the same code: {self._describe_differences(own, others)}"
+        members = set(state.membership.ids)
+        if in_force is None or in_force.environment is None:
+            is_late = now >= self._elected_at + _FIRST_SWITCH_TIMEOUTS * state.settings.election_timeout
+            if members <= {*codes, *standbys} or (
+                is_late and state.membership.quorum.agrees(codes.__contains__)
+            ):
+                self.append_switch(named_anew(in_force, codes, state.node), now)
+        elif in_force.per_host and members <= codes.keys():
+            if {*(code := named_anew(in_force, codes, state.node)).per_host} < {*in_force.per_host}:
+                self.append_switch(code, now)
+        return ""
 
     # -- crossings
 
     def _begin_if_due(self, deployment: Deployment, reports: Reports, now: Micros) -> None:
         state, quorum = self._state, self._state.membership.quorum
         own = reports[state.node]
-        runners = [node for node in quorum.voters if node in reports and reports[node].stage is Stage.RUNS]
+        runners = [node for node in quorum.voters if node in reports and _runs(reports[node])]
         holders = [node for node in quorum.voters if node in reports and reports[node].has_state]
         # A standby that leads has asked all peers, and needs their responses before it concludes anything.
         awaited = [peer.id for peer in self._raft.role.peers if not peer.silent and peer.id not in reports]
@@ -181,31 +195,90 @@ class Switching:
         if is_orphaned:  # nothing is rehearsed, because there may be no state to rehearse on
             reports = {
                 node: msgspec.structs.replace(report, stage=Stage.READY)
-                for node, report in reports.items()
                 if report.stage is not Stage.FAILED
+                else report
+                for node, report in reports.items()
             }
         offers = reports if is_patient or is_orphaned else self._without_fetches(reports)
         candidate = choose_code(deployment.code, offers, quorum)
         is_served = own.stage is Stage.RUNS or bool(runners) or is_patient
+        has_quorum = candidate is not None and quorum.agrees(candidate.voters.__contains__)
+        is_alone = not is_served and not has_quorum and self._may_serve_alone(deployment.code, offers)
+        if is_alone:
+            candidate = candidate_of(state.node, deployment.code, offers, quorum)
+        # A leader that stands by crosses with its helper's state, which it must be able to vouch for.
+        verdict = Verdict() if _runs(own) or not own.has_state else self._judge(reports)
+        self._needs_agreement = is_alone and bool(verdict.absent)
+        objects = (
+            verdict.successors
+            or verdict.objectors
+            or (verdict.absent and not self._may_agree(is_alone, holders))
+        )
         if (
             candidate is not None
-            and quorum.agrees(candidate.voters.__contains__)
+            and (has_quorum or is_alone)
             and (own.has_state or is_orphaned)
             and any(offers[node].stage is Stage.READY for node in candidate.voters)
-            and (is_orphaned or not own.code or not own.code.may_run(deployment.code))
-            and (now >= self._retry_at or not is_served)
+            and (is_orphaned or _runs(own) or not own.code or not own.code.may_run(deployment.code))
+            and (now >= self._retry_at if _runs(own) else not (is_served or objects))
         ):
             self._begin(candidate, reports, now, is_orphaned=is_orphaned)
             return
         self.waits_for = self._describe_wait(deployment.code, candidate, reports, now)
-        if own.stage is not Stage.RUNS and (successors := runners if own.has_state else runners + holders):
-            self.hand_over(successors, now)
-        elif own.stage is not Stage.RUNS:
-            is_preparing = any(report.stage is Stage.PREPARING for report in reports.values())
+        if _runs(own):
+            return
+        if successors := runners or (verdict.successors if own.has_state else holders):
+            self.hand_over(list(successors), now)
+        elif objects and not is_patient and (has_quorum or is_alone):
+            self.is_stuck, self.doubt = True, self._describe_doubt(verdict)
+            self.waits_for = self._describe_remedy(verdict)
+        else:
+            is_preparing = any(report.stage is Stage.PREPARING for report in offers.values())
             self.is_stuck = not is_patient and not is_preparing
 
+    def _judge(self, reports: Reports) -> Verdict:
+        """Judge the replay of this leader's helper."""
+        if self.accepts_doubt:
+            return Verdict()
+        verified_to = evidence_in(reports[self._state.node]).results_verified_to
+        verdict = judge_replay(
+            self._state.node, reports, self._voters_since(verified_to), self._replica.applied
+        )
+        successors = [node for node in verdict.successors if self._state.membership.may_vote(node)]
+        confirmers = [node for node in (*verdict.confirmers, *verdict.successors) if node not in successors]
+        dissenters = self._dissenters.intersection(reports if verdict.absent else confirmers)
+        return Verdict(successors, sorted({*verdict.objectors, *dissenters}), confirmers, verdict.absent)
+
+    def _voters_since(self, index: Index) -> set[NodeId]:
+        """Return the nodes that may have acknowledged an entry after `index`."""
+        memberships = self._state.memberships
+        first = max((at.index for at in memberships if at.index <= index), default=0)
+        return {node for at in memberships if at.index >= first for node in at.membership.quorum.voters}
+
+    def _may_serve_alone(self, in_force: Code, reports: Reports) -> bool:
+        """Return whether the leader's code may run although no quorum shares it, since nothing would serve otherwise.
+
+        That needs a quorum with the leader's logic. A new logic also waits until all voters have reported.
+        """
+        own, quorum = reports[self._state.node], self._state.membership.quorum
+        if (
+            own.code is None
+            or own.stage is not Stage.READY
+            or not own.has_state
+            or self._state.node not in quorum.voters
+        ):
+            return False
+        if any(report.stage is Stage.PREPARING for report in reports.values()):
+            return False
+        has_heard_enough = own.code.logic == in_force.logic or reports.keys() >= set(quorum.voters)
+        return has_heard_enough and quorum.agrees(_with_logic_of(own.code, reports).__contains__)
+
+    def _may_agree(self, is_alone: bool, holders: Collection[NodeId]) -> bool:
+        """Return whether equal replays may stand in for an absent node: only those in different environments can."""
+        return is_alone and self._state.membership.quorum.agrees(holders.__contains__)
+
     def _without_fetches(self, reports: Reports) -> Reports:
-        """If only helpers run the code in force, count the nodes that lack this code as outdated.
+        """If only helpers run the code in force, count the nodes without a state as outdated.
 
         No node takes the snapshot for which they would wait, so they get the state after the switch.
         """
@@ -213,7 +286,7 @@ class Switching:
             return reports
         return {
             node: msgspec.structs.replace(report, stage=Stage.OUTDATED)
-            if report.lacks_code and report.stage is not Stage.FAILED
+            if report.code is not None and not report.has_state and report.stage is not Stage.FAILED
             else report
             for node, report in reports.items()
         }
@@ -226,6 +299,13 @@ class Switching:
         if self._state.membership.joint or (at := self._marks.append_mark(now)) is None:
             return
         self.crossing = Crossing(at, candidate.code, is_orphaned=is_orphaned)
+        if not _runs(reports[self._state.node]):
+            known_to = acknowledged_to(reports)
+            self.crossing = msgspec.structs.replace(
+                self.crossing,
+                acknowledged_to=known_to,
+                is_complete=is_complete(reports, self._voters_since(known_to)),
+            )
         self._raft.constrain(holds_log=True)
         self._candidates, self._is_handing_over = candidate.voters, False
         longest = max(reports[node].crossing_time for node in candidate.voters)
@@ -237,6 +317,11 @@ class Switching:
         state, at = self._state, crossing.at
         own = reports[state.node]
         marked = own.marked if own.marked is not None and own.marked.index == at.index else None
+        if marked is not None and crossing.marked is None and not _runs(own) and not crossing.is_orphaned:
+            if (is_confirmed := self._is_confirmed(marked, reports)) is False:
+                self._abandon("other nodes do not confirm the leader's replay", now)
+                return
+            marked = marked if is_confirmed else None
         crossing = self.crossing = msgspec.structs.replace(
             crossing, marked=marked, has_snapshot=state.snapshot == at
         )
@@ -246,6 +331,8 @@ class Switching:
         passive = [
             node for node, each in present.items() if each.stage is Stage.OUTDATED or crossing.is_orphaned
         ]
+        if not state.membership.quorum.agrees(self._candidates.__contains__):  # the leader serves alone
+            passive += _with_logic_of(crossing.code, reports) - {*self._candidates}
         trying = [
             node
             for node, report in present.items()
@@ -277,6 +364,24 @@ class Switching:
             self._timeouts += 1
             self._abandon("the nodes did not take over the state in time", now)
 
+    def _is_confirmed(self, marked: Marked, reports: Reports) -> bool | None:
+        """Return whether the other replays confirm the digests of the leader's helper, or None to wait for them."""
+        verdict, agrees = self._judge(reports), self._state.membership.quorum.agrees
+        found = {
+            node: not marked.difference(report.marked)
+            for node, report in reports.items()
+            if report.marked is not None and report.marked.index == marked.index
+        }
+        needed = {*verdict.confirmers, *verdict.successors}
+        asked = reports.keys() if self._needs_agreement else needed
+        self._dissenters.update(node for node in asked if found.get(node) is False)
+        is_possible = agrees(lambda node: node in reports and reports[node].has_state)
+        if verdict.objectors or self._dissenters & asked or (self._needs_agreement and not is_possible):
+            return False
+        if any(_runs(reports[node]) for node in self._state.membership.voters if node in reports):
+            return False  # a node that runs the code in force outranks every replay
+        return (needed <= found.keys() and (not self._needs_agreement or agrees(found.__contains__))) or None
+
     def _abandon(self, reason: str, now: Micros) -> None:
         delay = min(_FIRST_RETRY << min(self._failures, 10), _MAX_RETRY)
         self._failures, self._retry_at = self._failures + 1, now + delay
@@ -287,6 +392,21 @@ class Switching:
 
     # -- messages
 
+    def _describe_doubt(self, verdict: Verdict) -> str:
+        if verdict.objectors:
+            return f"{self._names(verdict.objectors)} cannot confirm the state that a replay in this release gives"
+        absent = self._names(verdict.absent) or "a removed node"
+        return f"{absent} may have acknowledged commands whose replay in this release nobody has verified"
+
+    def _describe_remedy(self, verdict: Verdict) -> str:
+        node = self._names([*verdict.objectors, self._state.node][:1])
+        absent = "" if verdict.objectors else self._names(verdict.absent)
+        return (
+            f"a state that is known to be right: {self.doubt}. To keep what was acknowledged, "
+            f"{f'bring {absent} back, or ' if absent else ''}start {node} with the previous release, and deploy again "
+            f"once it is ready. Or serve the replay's outcome with `raftlog accept` ({MANUAL})"
+        )
+
     def _describe_wait(
         self, in_force: Code, candidate: Candidate | None, reports: Reports, now: Micros
     ) -> str:
@@ -294,7 +414,9 @@ class Switching:
             return self.waits_for
         voters = self._state.membership.voters
         offered = {
-            node: each for node, each in reports.items() if each.code and not each.code.may_run(in_force)
+            node: each
+            for node, each in reports.items()
+            if each.code and not _runs(each) and not each.code.may_run(in_force)
         }
         if failed := [node for node, report in offered.items() if report.stage is Stage.FAILED]:
             return f"code that can take over the state, which that of {self._names(failed)} cannot"
@@ -308,20 +430,27 @@ class Switching:
         missing = len(voters) // 2 + 1 - len(candidate.voters)
         others = [node for node in voters if node not in candidate.voters]
         wait = f"{max(missing, 1)} more of {self._names(others)} to start with {candidate.code}"
-        if candidate.code.logic == in_force.logic:
-            modules = format_modules(candidate.code.differing_modules(in_force) - set(in_force.per_host))
-            advice = f"if those belong to the host, start {self._names(candidate.voters)} with --accept-code settings"
-            return f"{wait}, which differs only in constants of {modules}; {advice}"
         rivals = {
             node: each.code
             for node, each in offered.items()
             if each.code and not each.code.may_run(candidate.code)
         }
-        return f"{wait}: {self._describe_differences(candidate.code, rivals)}" if rivals else wait
+        if candidate.code.logic == in_force.logic:
+            differing = candidate.code.differences(in_force) - set(in_force.per_host)
+            wait += f", which differs only in {format_names(differing)}"
+        else:
+            alike = (code for code in rivals.values() if code.logic == candidate.code.logic)
+            differing = {name for code in alike for name in code.differences(candidate.code)}
+        if rivals:
+            wait += f": {self._describe_differences(candidate.code, rivals)}"
+        if differing and RELEASE not in differing:
+            names = ",".join(sorted(name.removeprefix(FILE_PREFIX) for name in differing))
+            wait += f"; if that belongs to the hosts, start {self._names(offered)} with --per-host {names}"
+        return wait
 
     def _describe_differences(self, own: Code, others: Mapping[NodeId, Code]) -> str:
         return "; ".join(
-            f"{self._names([node])} differs in {format_modules(code.differing_modules(own)) or 'its class'}"
+            f"{self._names([node])} differs in {format_names(code.differences(own)) or 'its class'}"
             for node, code in sorted(others.items())
         )
 
@@ -330,5 +459,14 @@ class Switching:
         return ", ".join(sorted(member.name or f"{member.id:016x}" for member in members if member))
 
 
+def _with_logic_of(code: Code, reports: Reports) -> set[NodeId]:
+    """Return the standbys that have the logic of a code, and have not failed to take over the state."""
+    return {
+        node
+        for node, report in reports.items()
+        if report.code is not None and report.code.logic == code.logic and report.stage is not Stage.FAILED
+    }
+
+
 def _runs(report: CodeReport) -> bool:
-    return report.stage is Stage.RUNS
+    return report.stage is Stage.RUNS and report.has_state

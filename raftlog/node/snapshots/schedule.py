@@ -239,6 +239,15 @@ class SnapshotSchedule:
         self._requested = True
         self._prefers_capture |= by_capture
 
+    async def take_last(self, earlier_state: tuple[Index, int] | None) -> None:
+        """Capture a state that will not change any more, in spite of any delay after a failure."""
+        self.request(by_capture=True)
+        if (
+            work := self.begin_snapshot(self._applier, self._context.clock.monotonic(), earlier_state)
+        ) is not None:
+            self._context.start_background(work)
+            await self.wait_until_idle()
+
     def adopt(self, manifest: Manifest) -> None:
         """Report a durable snapshot that a standby has stored."""
         now = self._context.clock.monotonic()

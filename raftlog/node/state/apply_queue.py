@@ -153,6 +153,8 @@ class ApplyQueue:
         self.digested: set[Index] = set()
         """The indexes after which to digest the state for `verify`."""
         self._halt_reason = ""
+        self.is_frozen = False
+        """Whether no further entry is begun, because the node stops and its last snapshot must cover all results."""
         self.unreadable_index: Index | None = None
         """The index of an unreadable entry. Nothing more is applied until the entry is readable."""
         self.max_applied: Index = 0
@@ -258,7 +260,11 @@ class ApplyQueue:
             return self._slice.ended
         if self.queries.running is not None or self._followed is not None:
             return False
-        return (self._current_entry is not None or bool(self._entries)) and not self.stopped
+        return self._has_work and not self.stopped
+
+    @property
+    def _has_work(self) -> bool:
+        return self._current_entry is not None or (bool(self._entries) and not self.is_frozen)
 
     @property
     def stopped(self) -> bool:
@@ -549,7 +555,7 @@ class ApplyQueue:
         """
         applier = self.applier
         try:
-            while self._current_entry is not None or self._entries:
+            while self._has_work:
                 entry = self._current_entry or self._entries[-1]
                 with first_run(entry.term == self.led_term and entry.index > self.max_applied):
                     if self._current_entry is None:

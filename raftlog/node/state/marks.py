@@ -11,7 +11,16 @@ from typing import Final
 
 import msgspec
 
-from raftlog.core.deployment import MARK, CodeReport, Marked, Record, Surroundings, encode_record, record_in
+from raftlog.core.deployment import (
+    MARK,
+    CodeReport,
+    Marked,
+    Record,
+    Stage,
+    Surroundings,
+    encode_record,
+    record_in,
+)
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros, NodeId
 from raftlog.core.persistent_state import Recovered
@@ -33,6 +42,8 @@ MARK_INTERVAL: Final[Micros] = 60_000_000
 """The min time between a command and a mark that no replica has asked for."""
 _SHARE: Final = 300
 """Such marks take at most one part in this many of the time."""
+_DOUBTFUL_SHARE: Final = 30
+"""The same limit while a helper replays in another environment, and can be verified only by the log."""
 _REPLAY_BUDGET: Final[Micros] = 1_000_000
 """How long a replay may spend on the digests of old marks. At further marks it compares only the results."""
 _TIMEOUT: Final[Micros] = 10_000_000
@@ -86,6 +97,8 @@ class Marks:
         self._asked_again_at: Micros = 0
         self._changed_at: Micros | None = None
         """When the first command since the last mark was applied."""
+        self.has_no_past = True
+        """Whether this replica has applied the log from its beginning, and has met no command."""
         self._applier.gate.digests_mark = self._digests_at_once
 
     # -- on every replica
@@ -119,6 +132,7 @@ class Marks:
     def on_replaced(self) -> None:
         """Start afresh, because a snapshot replaces the state."""
         self.own, self._last_command, self._checked_to, self._caught_up_at = None, 0, 0, None
+        self.has_no_past &= not self._state.snapshot.index
 
     def note_commands(self, entries: Sequence[Applied], now: Micros) -> None:
         """Note the commands of a time slice, before anything uses the state that they have left."""
@@ -126,7 +140,7 @@ class Marks:
             if applied.entry.kind is EntryKind.COMMANDS:
                 if applied.entry.index > self._replay.verify_to:
                     self._last_command = applied.entry.index
-                self._changed_at = self._changed_at or now
+                self._changed_at, self.has_no_past = self._changed_at or now, False
 
     def on_no_op(self, entry: Entry, *, has_caught_up: bool) -> None:
         """Note a no-op that the node's own class has applied. A no-op ends its time slice."""
@@ -223,6 +237,8 @@ class Marks:
         if deployment is None or not deployment.code.id or self._state.disk.full:
             return
         interval = max(MARK_INTERVAL, _SHARE * digest_cost(self._size))
+        if any(each.has_state and each.evidence and not each.evidence.is_exact for each in reports.values()):
+            interval = max(self._state.settings.heartbeat, _DOUBTFUL_SHARE * digest_cost(self._size))
         is_due = self._changed_at is not None and now >= self._changed_at + interval
         # A replica that is still unverified after a record has stopped, or will say so before the next is due.
         is_asked = now >= self._asked_again_at and not all(each.is_verified for each in reports.values())
@@ -233,7 +249,8 @@ class Marks:
     def _agreed(self, index: Index, reports: Mapping[NodeId, CodeReport], now: Micros) -> Marked | None:
         """Return the digests to record at a mark, or None to wait for more reports.
 
-        A digest needs a quorum, or else no dissent among the verified replicas that have reported.
+        A digest needs a quorum, or else no dissent among the verified replicas that have reported. The leader has
+        acknowledged its results, so a helper or a replica in other surroundings cannot dissent.
         """
         found = {
             node: report.marked
@@ -249,8 +266,14 @@ class Marks:
         if now < self._deadline and any(node not in reports or reports[node].has_state for node in awaited):
             return None
         trusted = [marked for node, marked in found.items() if reports[node].is_verified]
-        if not trusted:
-            trusted = list(found.values())
+        if reports[self._state.node].is_verified:
+            outranked = self._state.constraints.other_surroundings
+            trusted = [
+                marked
+                for node, marked in found.items()
+                if reports[node].is_verified and reports[node].stage is Stage.RUNS and node not in outranked
+            ]
+        trusted = trusted or list(found.values())
         results, states = (
             {each.results for each in trusted},
             {(each.state, each.serializer) for each in trusted},

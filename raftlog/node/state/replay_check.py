@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.core.deployment import Code, Deployment
+from raftlog.core.deployment import Code, Deployment, Evidence
 from raftlog.core.digests import Unreproduced
 from raftlog.core.ids import GroupId, Index, Term
 from raftlog.core.persistent_state import Recovered
@@ -17,7 +17,7 @@ from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
-from raftlog.node.conditions import Condition, Problem
+from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
@@ -37,6 +37,8 @@ from raftlog.util.log_events import LogEvent
 
 _MAX_UNWITNESSED: Final = 64
 """The max number of entries whose digests are kept for `dispute`. Followers lag a leader's results by a few entries."""
+_MAX_NOTICES: Final = 5
+"""The max number of notices, which is also the number of files with dropped values that a node keeps."""
 _MANUAL = "`raftlog docs upgrading#if-replay-differs`"
 
 
@@ -80,7 +82,9 @@ class ReplayCheck:
         start = (recovered.snapshot or recovered.base.last).index
         is_new = not recovered.last  # although a replica of the group may have been here before
         if is_new or recovered.last + 1 == recovered.base.membership.membership.new_history_at:
-            records.header = msgspec.structs.replace(records.header, first_code=None, accepted_to=0)
+            records.header = msgspec.structs.replace(
+                records.header, first_code=None, accepted_to=0, has_stopped=True, notices=()
+            )
         self._header = header = records.header
         applier.gate.checks_digests_after = max(applier.gate.checks_digests_after, header.accepted_to)
         self._records_at_start = msgspec.structs.replace(records, frames=[*records.frames])
@@ -92,6 +96,8 @@ class ReplayCheck:
         """The newest record. A rebuild in this process is compared with it."""
         self.last_state: tuple[Index, int] | None = None
         """The index and digest of the newest state that was recorded or has proved right."""
+        self._recorded_states: Sequence[Index] = ()
+        """The indexes of the digests of the state that were recorded before the start."""
         self._recorded_to = self.verify_to = 0
         """The end of the replay that the records cover. Those entries were applied, so they are committed."""
         self._unrecorded_after = max(start, header.trusted, 0 if header.fault else records.last.index)
@@ -109,7 +115,7 @@ class ReplayCheck:
             self._begin_epoch(start, fault="")
         else:
             self._expected = expected
-            self._recorded_to = last.index
+            self._recorded_to, self._recorded_states = last.index, [*expected.states]
             self._checks_until = max(recovered.last, last.index, *self._expected.states)
             # A leader may have applied entries that its own disk has lost. Its log is then a prefix of those.
             self.verify_to = (
@@ -150,6 +156,8 @@ class ReplayCheck:
             yield Condition(Problem.REPLAY_DIFFERS, self._queue.problem or self.mismatch.text)
         if self.has_fault:
             yield Condition(Problem.REPLAY_UNCONFIRMED, self.warning)
+        for name, sentence in self._header.notices:
+            yield Condition(Notice(name), f"{sentence}. `raftlog accept` ends this notice")
 
     @property
     def records_states(self) -> bool:
@@ -178,6 +186,15 @@ class ReplayCheck:
             return None
         return expected_of(self._applier, msgspec.structs.replace(records, frames=[*records.frames]), start)
 
+    def evidence(self, snapshot: Index) -> Evidence:
+        """Return what the node knows of the acknowledged state, given the index of its newest snapshot."""
+        states = () if self._header.queries_write else self._recorded_states
+        return Evidence(
+            max(snapshot, self._recorded_to),
+            max(snapshot, *states, self.last_state[0] if self.last_state else 0),
+            is_complete=self._header.has_stopped,
+        )
+
     def snapshot_that_helps(self, in_force: Deployment | None, *, has_diverged: bool) -> Index:
         """Return the min index of a peer's snapshot that ends a halt at the log's digests, or 0 if none does.
 
@@ -198,12 +215,25 @@ class ReplayCheck:
     def on_code_named(self, code: Code) -> None:
         """Note that the log has named its code."""
         if self._header.first_code is None:
-            self._header = msgspec.structs.replace(self._header, first_code=code)
-            if self.is_enabled:
-                self._write_header()
+            self._keep(first_code=code)
+
+    def on_clean_stop(self) -> None:
+        """Note that the replica has a snapshot of all that it has applied, and applies no more."""
+        self._keep(has_stopped=True)
+
+    def add_notice(self, name: Notice, sentence: str) -> None:
+        """Show a notice, also after restarts, until an operator acknowledges it."""
+        self._keep(notices=(*self._header.notices, (name.value, sentence))[-_MAX_NOTICES:])
+
+    def _keep(self, **changes: object) -> None:
+        self._header = msgspec.structs.replace(self._header, **changes)
+        if self.is_enabled:
+            self._write_header()
 
     def record(self, entries: Sequence[Applied]) -> None:
         """Record applied entries. Call this before their results are sent, but only once the state is confirmed."""
+        if self._header.has_stopped:
+            self._keep(has_stopped=False)
         if self.is_enabled and entries[-1].entry.index > self._recorded_to:
             records = [
                 record_of(
@@ -256,7 +286,7 @@ class ReplayCheck:
     def _begin_epoch(self, since: Index, **changes: object) -> None:
         self._expect_nothing()
         self._unwitnessed, self._unwitnessed_range = {}, range(0)
-        self._last = self.last_state = None
+        self._last, self.last_state, self._recorded_states = None, None, ()
         self._recorded_to = self.verify_to = 0
         self._header = deliberate_part(self._header, self._applier)
         self._write_header(
@@ -406,4 +436,6 @@ class ReplayCheck:
             self._applier.gate.checks_digests_after = max(self._applier.gate.checks_digests_after, last)
             self._begin_epoch(start, accepted_to=last)
             self._queue.resume(rebuild=True)
-        return accepted
+        if notices := self._header.notices:
+            self._keep(notices=())
+        return [*accepted, *(sentence for _, sentence in notices)]

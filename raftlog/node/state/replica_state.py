@@ -1,12 +1,13 @@
 """`ReplicaState`: owns the state of one replica, and decides its standing."""
 
+import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
 import msgspec
 
-from raftlog.core.deployment import Deployment
+from raftlog.core.deployment import Deployment, Evidence
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Command, CommandId, Entry
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
@@ -35,8 +36,9 @@ from raftlog.node.state.state_recorder import StateRecorder
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 
-STANDBY_ORIGIN: Final = Origin(1 << 63, 1 << 63)
-"""The origin that a standby reports, so that the core compares no digests with it. Marks and switches do that."""
+STANDBY_CODE: Final = 1 << 63
+"""The code in a standby's `Origin`."""
+_POLL_SECONDS: Final = 0.01
 
 
 class ReplicaState:
@@ -129,6 +131,8 @@ class ReplicaState:
         """Whether the replica has given up leading because it cannot apply entries."""
         self._origin: Origin | None = None
         """The code that produced the state, as last reported to the core."""
+        self._standby_origin = Origin(STANDBY_CODE, raft.state.node)
+        """An origin that no other node has: helpers err alike, and must not outvote anyone. Marks compare them."""
 
     # -- the standing
 
@@ -296,6 +300,7 @@ class ReplicaState:
             if not self._quarantine and len(entries) > 1:
                 record(entries[:-1])
             self._quarantine.add_unconfirmed(last.entry.index, now)
+            self.raft.constrain(other_surroundings=frozenset())  # any quorum may overrule a withheld result
         if self._quarantine:
             self._quarantine.hold(partial(record, entries), lambda: None)
         else:
@@ -311,7 +316,7 @@ class ReplicaState:
 
     def _report_origin(self, now: Micros) -> None:
         """Tell the core if the history of the code that produced the state (`Origin`) has changed."""
-        origin = STANDBY_ORIGIN if self.apply_queue.is_standby else self.apply_queue.origin
+        origin = self._standby_origin if self.apply_queue.is_standby else self.apply_queue.origin
         if origin is not self._origin:
             self._origin, self._quarantine.origin_changed_at = origin, now
             self.raft.state_origin(origin, now)
@@ -385,6 +390,10 @@ class ReplicaState:
                 self.applier.gate.deployment, refusal, self._restorer.usable_snapshot
             )
 
+    def evidence(self, snapshot: Index) -> Evidence:
+        """Return what the replica knows at first hand, given its snapshot. A wrong state proves nothing."""
+        return Evidence() if self._fence.active else self.replay.evidence(snapshot)
+
     def request_repair(self, in_force: Deployment | None) -> None:
         """Ask for the leader's snapshot, if the replica has halted and that would help."""
         if self.replay.mismatch is not None:
@@ -426,20 +435,38 @@ class ReplicaState:
             self.snapshot_schedule.request(by_capture=True)
 
     async def snapshot_before_stop(self) -> None:
-        """Take a last snapshot if no helper could run this class, so that changed code has nothing to replay."""
-        codes, schedule = self.context.codes, self.snapshot_schedule
-        if self.applier.gate.deployment is None or codes.can_keep(self.applier.class_versions.make):
+        """Stop applying a user's class, and take a snapshot of all that was applied.
+
+        The next start may have other code, libraries or settings, in which no replay is sure to give this state.
+        """
+        queue, schedule = self.apply_queue, self.snapshot_schedule
+        # Until the log names its code, nothing would compare the snapshot with the class that restores it.
+        if self.applier.gate.deployment is None or not (
+            self.applier.gate.checks_code and self.applier.gate.code.id
+        ):
             return
-        await schedule.wait_until_idle()
-        await self.apply_queue.wait_until_idle()
-        if self.applied > self.raft.state.snapshot.index:
-            schedule.request(by_capture=True)
-            self._take_snapshot(self.context.clock.monotonic())
-            await schedule.wait_until_idle()
+        queue.is_frozen = True
+        self.raft.allow_leading(False, "it is stopping", self.context.clock.monotonic())
+        self.context.schedule_full_run()
+        schedule.abort()  # a snapshot of an earlier state would only delay this one
+        while not (queue.is_between_entries and not schedule.progress.writing):
+            if self._is_unsavable:
+                return
+            await asyncio.sleep(_POLL_SECONDS)
+        if not self._is_unsavable and self.applied > self.raft.state.snapshot.index:
+            await schedule.take_last(self.replay.last_state)
+        if not self._is_unsavable and self.applied == self.raft.state.snapshot.index:
+            self.replay.on_clean_stop()
+
+    @property
+    def _is_unsavable(self) -> bool:
+        return not (self.may.save and self.may.compact) or self.apply_queue.overruns(
+            self.context.clock.monotonic()
+        )
 
     def _take_snapshot(self, now: Micros) -> None:
         schedule, may, work = self.snapshot_schedule, self.may, None
-        if not may.save:
+        if not may.save or self.apply_queue.is_frozen:
             return
         if not may.compact:
             if self.apply_queue.is_between_entries:

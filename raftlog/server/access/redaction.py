@@ -25,6 +25,7 @@ _WITHOUT_DATA: Final = frozenset((
     Notice.FAILPOINTS_ARMED, Notice.FOLLOWER_DISK_FULL, Notice.HANDLERS_WAIT, Notice.INTERNAL_ERRORS, Notice.JOINING,
     Notice.LARGE_ATTRIBUTE, Notice.LAYOUT_DIFFERS, Notice.REMOVED, Notice.SPLIT_TRIAL, Notice.STARTING,
     Notice.SUBSCRIBER_LIMIT, Notice.TIMER_FAILED, Notice.COSTLY_CACHE, Notice.CLASS_UNPROTECTED,
+    Notice.HOST_DIFFERS, Notice.STATE_UNVERIFIED,
 ))  # fmt: skip
 """The conditions whose sentences have only names, figures and errors of the node itself."""
 

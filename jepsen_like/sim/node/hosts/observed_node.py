@@ -35,7 +35,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.log_writer import DurabilityListener, LogWriter
-from raftlog.node.state.replica_state import STANDBY_ORIGIN
+from raftlog.node.state.replica_state import STANDBY_CODE
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
 _FORWARDS = {Forward: "forward", ForwardReply: "forward-answer"}
@@ -311,7 +311,11 @@ class GroupObserver:
         if not self._core.has_ready and not self.has_failed:
             self._checker.wrote_everything(self._id)
         # The origin is unknown while a state is being restored. A standby may have no state.
-        if state.origin not in (UNKNOWN_ORIGIN, STANDBY_ORIGIN) and not self._context.diverged:
+        if (
+            state.origin != UNKNOWN_ORIGIN
+            and state.origin.code != STANDBY_CODE
+            and not self._context.diverged
+        ):
             self._checker.applied(self._id, state.applied, state.digest, state.origin)
 
     def sent(self, message: Message) -> None:

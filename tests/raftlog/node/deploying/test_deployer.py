@@ -352,7 +352,7 @@ async def test_other_constants_are_a_deployment_unless_they_belong_to_the_host(w
     host.codes.modules = {"settings": 2}
     await restart(world, Till, host)
     assert deployer_of(host).stage is Stage.READY
-    assert "--accept-code settings" in deployer_of(await wait_for_leader(world)).status.waits_for
+    assert "--per-host settings" in deployer_of(await wait_for_leader(world)).status.waits_for
     host.codes.hosts_differ = True
     await restart(world, Till, host)
     await wait_until_in_force(host)
@@ -373,6 +373,8 @@ async def test_a_restored_cluster_keeps_the_settings_of_its_hosts_apart(old, tmp
 
     await pay(old)
     give_each_host_its_settings(old)
+    for host in old.hosts:
+        host.codes.per_host = ("settings",)
     await crash_all(old, Till)
     await wait_until_in_force(*old.hosts)
     await back_up_to(SimNodes(old), file := tmp_path / "backup")
@@ -492,11 +494,11 @@ async def test_one_node_with_the_old_code_suffices_after_all_have_restarted(worl
 
 
 @till_test()
-async def test_one_helper_does_not_overrule_two_whose_replays_differ(world):
+async def test_a_verified_helper_outranks_two_whose_replays_differ(world):
     await pay(world, 2)
     await asyncio.sleep(2)
     for host in world.hosts[1:]:
         host.codes.stored = dict.fromkeys(host.codes.stored, Dearest)
     await crash_all(world, Dearer)
-    await asyncio.sleep(20)
-    assert [deployer_of(host).standby.has_differed for host in world.hosts] == [False, True, True]
+    await wait_until_in_force(*world.hosts)
+    assert [own_fees(host) for host in world.hosts] == [[1, 1]] * 3

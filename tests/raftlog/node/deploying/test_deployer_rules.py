@@ -14,6 +14,7 @@ from raftlog.core.deployment import (
     CodeReport,
     Crossing,
     Deployment,
+    Evidence,
     Marked,
     Stage,
     Switch,
@@ -29,7 +30,7 @@ from raftlog.node.state.standing import Standing, standings_of
 from tests.raftlog.node.deploying.support import Till
 from tests.support.codes import code_named
 
-OWN, OTHER = code_named("Own"), code_named("Other")
+OWN, OTHER = code_named("Own", {}), code_named("Other", {})
 BOTH = False, True
 
 
@@ -43,7 +44,7 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
         group=0, node=1, term=2, log=log, committed=last, membership=members, settings=Settings(), peers=()
     )
     raft = Mock(state=state, leads=leads, leader=1 if leads else 2, role=Fake(peers=[], transfer_target=None))
-    state.constraints = Constraints()
+    state.constraints, state.snapshot = Constraints(), EntryId(1, 2)
     raft.constrain = lambda **changes: setattr(state, "constraints", replace(state.constraints, **changes))
     deployment = code and Deployment(code, 5, 100, number=number)
     gate = Fake(
@@ -54,7 +55,8 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     context.start_background = lambda work: work.close() or context.task
     replica = Mock(raft=raft, applier=applier, context=context, applied=last, marks=Mock(surroundings=()))
     replica.standings, replica.may = standings_of(*(each is standing for each in Standing))
-    replica.apply_queue.applied = last
+    replica.apply_queue.applied, replica.is_to_be_replaced, replica.marks.has_no_past = last, False, False
+    replica.evidence.return_value = Evidence()
     deployer = Deployer(replica, Mock(), Fake(last=last), lambda *_: None, replica.abandon_proposals)
     if code is OTHER:
         deployer.stand_by(None, code, deployment)
@@ -89,8 +91,9 @@ def test_only_the_first_nodes_of_a_log_take_other_constants_for_their_hosts():
             is_founder,
             awaits_elsewhere,
         )
-        is_first = not last and (is_founder or voters == 2) and not further_switches
-        assert report_of(deployer, replica).may_differ == (is_first and not awaits_elsewhere), case
+        is_first = not last and is_founder and not further_switches
+        report = report_of(deployer, replica)
+        assert report.may_differ == report.is_founder == (is_first and not awaits_elsewhere), case
         assert [*map(deployer.stands_by_for_deployment, (OWN, OTHER))] == [bool(last), False]
     deployer, replica = deployer_with(OWN, last=0)
     replica.context.awaits_deployment.return_value = False
@@ -120,7 +123,9 @@ def test_a_replica_reports_and_holds_what_its_standing_implies(standing):
         assert replica.raft.state.constraints.holds_version == is_unchecked
         report, may = report_of(deployer, replica, is_served=False), replica.may
         assert report.has_state == (report.stage is Stage.RUNS) == may.apply
-        assert report.code == (OWN if may.inspect and not code else None)
+        assert report.code == (OWN if may.inspect else None)
+        deployer._context.clock.monotonic = lambda: 60_000_000  # the introduction has ended
+        assert deployer._own_report().code == (OWN if may.inspect and not code else None)
         assert deployer.holds_commands == (standing is Standing.RESTORING or not may.lead)
         assert bool(deployer.why_not_ready) == (standing is Standing.UNVERIFIED)
         is_held = is_unchecked or standing in (Standing.RESTORING, Standing.TAKING_OVER)
@@ -215,7 +220,7 @@ async def test_the_own_class_gets_only_the_state_right_before_its_switch():
         assert replica.take_over.mock_calls == [call(base, state if crossed_at == 6 else None)] * is_due
         # A helper applies everything before the next such switch.
         entries = [entry_naming(each, index) for index, each in enumerate((OWN, None, code), 7)]
-        standby._apply, replay = AsyncMock(), Fake(next_code=None)
+        standby._apply, replay = AsyncMock(), Mock(next_code=None)
         await standby._apply_up_to_own_turn(replay, entries)
         expected = (entries[:2], OWN) if code is OWN else (entries, None)
         assert (standby._apply.call_args.args[1], replay.next_code) == expected

@@ -31,6 +31,7 @@ from tests.raftlog.node.deploying.support import (
     till_test,
     wait_until_in_force,
 )
+from tests.raftlog.node.state.support import stop
 from tests.support.cluster import leader_of, machine_of, node_of, wait_for_log_line
 from tests.support.polling import until
 
@@ -124,7 +125,7 @@ async def test_without_any_old_code_only_a_verified_replay_serves(
                 replica.raft.propose_no_op(MARK if step == "mark" else b"", world.clock.monotonic())
         replica.context.schedule_full_run()
         await asyncio.sleep(1)
-    await host.stop()
+    await stop(host, "unsaved")
     # An operator's approval covers the new code, and never a helper that differs.
     host.codes.is_accepted = lambda code: "accept" in steps
     host.codes.stored = dict.fromkeys(host.codes.stored, Taxing) if "accept" in steps else {}
@@ -173,14 +174,11 @@ async def test_no_state_crosses_without_the_leaders_digests_or_with_a_loss(world
     with patch.object(Switching, "run"):
         await restart(world, machine, *followers)
         await pay(world, 2)
+    before = [node_of(host).newest_snapshot(0) for host in followers]
     await wait_for_log_line(world, "the old code stays in force for now")
     await asyncio.sleep(1)
-    for host in followers:
-        assert (
-            deployer_of(host).standby.crossed
-            is node_of(host).replica(0).context.wal.snapshots.newest(0)
-            is None
-        )
+    assert [deployer_of(host).standby.crossed for host in followers] == [None, None]
+    assert [node_of(host).newest_snapshot(0) for host in followers] == before
     assert await pay(world) == [1]
 
 

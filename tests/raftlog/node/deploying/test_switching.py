@@ -1,4 +1,4 @@
-"""Which voters count together for a new code, and what a leader does about random reports."""
+"""What a leader does about random reports."""
 
 from collections import Counter
 from itertools import product
@@ -6,57 +6,17 @@ from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-import pytest
 from msgspec.structs import replace
 
-from raftlog.core.deployment import MARK, CodeReport, Crossing, Deployment, Marked, Stage
+from raftlog.core.deployment import MARK, CodeReport, Crossing, Deployment, Evidence, Marked, Stage
 from raftlog.core.ids import EntryId
-from raftlog.core.membership import Member, Membership
-from raftlog.node.deploying.switching import MIN_CROSSING_TIME, Switching, choose_code
+from raftlog.node.deploying.switching import MIN_CROSSING_TIME, Switching
 from tests.support.codes import code_named
 from tests.support.fake_leader import FakeLeader
 
-QUORUM = Membership.of_voters([Member(id, f"n{id}", f"n{id}:1", f"n{id}:1") for id in (1, 2, 3)]).quorum
 IN_FORCE = code_named("Old", settings=0)
 NEW, OTHER = code_named("New", settings=0), code_named("Other", settings=0)
 DEPLOYMENT = Deployment(IN_FORCE, 1, 0)
-
-
-def choose(*codes, in_force=IN_FORCE, **fields):
-    reports = {
-        node: CodeReport(0, 1, code, **{"stage": Stage.READY, **fields})
-        for node, code in enumerate(codes, 1)
-        if code is not None
-    }
-    return choose_code(in_force, reports, QUORUM)
-
-
-def test_a_constant_that_was_shared_must_be_equal():
-    assert len(choose(code_named("New", settings=1), code_named("New", settings=2)).voters) == 1
-
-
-@pytest.mark.parametrize(
-    "count, options",
-    [
-        (2, {"in_force": replace(IN_FORCE, per_host=("settings",))}),
-        (2, {"in_force": code_named("Old")}),
-        (2, {"may_differ": True}),
-        (3, {}),
-    ],
-    ids=["known", "a new module", "the operator's word", "no two are equal"],
-)
-def test_constants_of_hosts_may_differ(count, options):
-    codes = [code_named("New", settings=number + 1) for number in range(count)]
-    chosen = choose(*codes, **options)
-    assert len(chosen.voters) == count
-    assert all(code.may_run(chosen.code) for code in codes)
-    assert not code_named("Other", settings=1).may_run(chosen.code)
-
-
-def test_a_module_that_belongs_to_the_hosts_stays_so_while_it_exists():
-    assert choose(NEW, NEW, in_force=replace(IN_FORCE, per_host=("gone", "settings"))).code.per_host == (
-        "settings",
-    )
 
 
 CONTEXT = Mock(count_crossings=int, clock=Mock(monotonic=int), schedule_full_run=int)
@@ -64,7 +24,7 @@ CONTEXT = Mock(count_crossings=int, clock=Mock(monotonic=int), schedule_full_run
 
 def switching_of(leader):
     marks = SimpleNamespace(append_mark=lambda now: leader.propose_no_op(MARK, now).id)
-    replica = SimpleNamespace(raft=leader, marks=marks, context=CONTEXT, snapshot_for_crossing=id)
+    replica = SimpleNamespace(raft=leader, marks=marks, context=CONTEXT, snapshot_for_crossing=id, applied=9)
     return Switching(replica, lambda *switch: switch, lambda *event: None)
 
 
@@ -83,13 +43,16 @@ def random_report(random, at, has_state):
     stage = random.choice([Stage.READY] * 4 + [Stage.OUTDATED] * 2 + [Stage.PREPARING, Stage.FAILED])
     outcome = {random.choice(("crossed", "crossed", "cannot_cross")): random.choice((at, at, earlier))}
     lacks_code = not has_state and random.random() < 0.7
-    return CodeReport(0, 2, code, stage, has_state, marked=marked, lacks_code=lacks_code, **outcome)
+    evidence = Evidence(is_exact=True)  # test_evidence.py has the other cases
+    return CodeReport(
+        0, 2, code, stage, has_state, marked=marked, lacks_code=lacks_code, evidence=evidence, **outcome
+    )
 
 
 def counted(reports, nodes):
-    """Return the reports of `nodes`. Where only helpers have the state, a node without the old code is outdated."""
+    """Return the reports of `nodes`. Where only helpers have the state, a node without a state is outdated."""
     only_helpers = reports[1].has_state and not having(reports, stage=Stage.RUNS)
-    late = having(reports, lacks_code=True) - having(reports, stage=Stage.FAILED) if only_helpers else ()
+    late = having(reports, has_state=False) - having(reports, stage=Stage.FAILED) if only_helpers else ()
     return {
         n: replace(reports[n], stage=Stage.OUTDATED) if n in late else reports[n] for n in nodes & {*reports}
     }
@@ -104,11 +67,13 @@ def due_crossing(leader, reports):
     ready = (
         votes.keys() - having(votes, stage=Stage.FAILED) if is_orphaned else having(votes, stage=Stage.READY)
     )
-    may_begin = is_orphaned or (own.has_state and own.code != IN_FORCE)
+    is_best = own.stage is Stage.RUNS or (has_heard_all and not having(votes, stage=Stage.RUNS))
+    may_begin = is_orphaned or (is_best and own.has_state and own.code != IN_FORCE)
+    known_to = None if own.stage is Stage.RUNS else 0
     for code in (NEW, OTHER, IN_FORCE):
         voters = having(votes, code=code) & (ready | having(votes, stage=Stage.OUTDATED))
         if may_begin and voters & ready and leader.is_quorum(voters) and not leader.state.membership.joint:
-            return Crossing(leader.last, code, is_orphaned=is_orphaned), voters
+            return Crossing(leader.last, code, is_orphaned=is_orphaned, acknowledged_to=known_to), voters
     return None, set()
 
 
@@ -121,6 +86,11 @@ def due_step(leader, crossing, voters, reports, now):
         - having(votes, cannot_cross=crossing.at)
         - having(votes, stage=Stage.FAILED)
     )
+    own = reports[1]
+    has_new_digests = own.marked and own.marked.index == crossing.at.index and not crossing.marked
+    if has_new_digests and own.stage is not Stage.RUNS and not crossing.is_orphaned:
+        if having(reports, stage=Stage.RUNS) & {*leader.state.membership.voters}:
+            return "abandon"
     if crossing.is_orphaned:
         supporters, is_valid = set(votes), not having(reports, has_state=True)
     else:
@@ -138,7 +108,7 @@ def test_crossings_agree_with_a_model():
         switching, share = switching_of(leader), random.choice((0.1, 0.9))
         nodes = 1, *random.sample(range(2, 7), random.randint(3, 5))
         reports = {node: random_report(random, leader.last, random.random() < share) for node in nodes}
-        switching.run(DEPLOYMENT, reports, now := 0)
+        switching.run(DEPLOYMENT, reports, {}, now := 0)
         crossing, voters = due_crossing(leader, reports)
         assert (switching.crossing, leader.holds_log) == (crossing, crossing is not None), seed
         if crossing is None and not leader.state.membership.joint:
@@ -154,12 +124,12 @@ def test_crossings_agree_with_a_model():
             for node in random.sample(nodes, 2):
                 reports[node] = random_report(random, crossing.at, random.random() < share)
             leader.role.transfer_target = 2  # the successor may already have appended the switch
-            switching.run(DEPLOYMENT, reports, now)
+            switching.run(DEPLOYMENT, reports, {}, now)
             assert (leader.holds_log, leader.actions) == (True, []), seed
             leader.role.transfer_target = None
             step = "abandon" if step == "transfer" else due_step(leader, crossing, voters, reports, now)
             steps[step, crossing.is_orphaned] += 1
-            switching.run(DEPLOYMENT, reports, now)
+            switching.run(DEPLOYMENT, reports, {}, now)
             own = reports[1].marked
             crossing = replace(crossing, marked=own if own and own.index == crossing.at.index else None)
             expected = (crossing, True) if step in ("wait", "transfer") else (None, False)
@@ -169,7 +139,7 @@ def test_crossings_agree_with_a_model():
             assert leader.actions == [(crossing.code, crossing)] * (step == "switch"), seed
             assert switching.switch_index == (crossing.at.index + 1) * (step == "switch"), seed
         if step == "abandon":  # the old code gets time to serve
-            switching.run(DEPLOYMENT, reports | {1: CodeReport(0, 2)}, now)
+            switching.run(DEPLOYMENT, reports | {1: CodeReport(0, 2)}, {}, now)
             assert not leader.actions, seed
     assert len(steps) == 8
 
@@ -179,7 +149,7 @@ def test_the_first_code_needs_all_members_or_later_a_quorum_and_no_dissent():
         leader = FakeLeader(random := Random(seed))
         codes = random.choices((NEW, None, OTHER), (12, 5, 1), k=6)
         reports = {node: CodeReport(0, 2, code) for node, code in enumerate(codes, 1)}
-        switching_of(leader).run(None, reports, now := random.choice((0, 60_000_000)))
+        switching_of(leader).run(None, reports, {}, now := random.choice((0, 60_000_000)))
         alike = having(reports, code=NEW)
         is_due = 1 in alike and OTHER not in codes and (leader.is_quorum(alike) if now else len(alike) == 6)
         assert leader.actions == [(NEW, None)] * is_due, seed
@@ -193,6 +163,6 @@ def test_only_a_leader_that_runs_the_code_admits_the_constants_of_a_host():
             1: CodeReport(0, 2, stage=stage),
             2: CodeReport(0, 2, code, Stage.READY, may_differ=may_differ),
         }
-        switching_of(leader).run(DEPLOYMENT, reports, 0)
+        switching_of(leader).run(DEPLOYMENT, reports, {}, 0)
         switch = replace(IN_FORCE, per_host=("settings",)), None
         assert leader.actions == [switch] * (case == (Stage.RUNS, local, True)), case

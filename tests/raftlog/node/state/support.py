@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import defaultdict
+from unittest.mock import AsyncMock
 
 from raftlog import Machine, command, query
 from raftlog.core.entry import Command
@@ -76,8 +77,11 @@ async def run(world, *calls, group=META_GROUP):
 
 
 async def stop(host, how):
-    """End a node as SIGTERM, SIGKILL or a power failure does."""
-    if how == "term":
+    """End a node as SIGTERM, SIGKILL or a power failure does. With "unsaved", a clean stop gets no snapshot."""
+    if how == "unsaved":
+        for group in node_of(host).groups():
+            node_of(host).replica(group).state.snapshot_before_stop = AsyncMock()
+    if how in ("term", "unsaved"):
         await host.stop()
         return
     survivor = host.disk.after_kill() if how == "kill" else None
@@ -85,7 +89,7 @@ async def stop(host, how):
     host.disk = survivor or host.disk
 
 
-async def restart(world, how="term", **outside):
+async def restart(world, how="unsaved", **outside):
     """Stop all nodes, change what is outside, and start them."""
     await asyncio.gather(*(stop(host, how) for host in world.hosts))
     OUTSIDE.clear()

@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from raftlog.core.deployment import MARK, Code, CodeReport, Deployment, Marked, Record, encode_record
+from raftlog.core.constraints import Constraints
+from raftlog.core.deployment import MARK, Code, CodeReport, Deployment, Marked, Record, Stage, encode_record
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import META_GROUP
 from raftlog.core.membership_change import AddLearner
@@ -104,7 +105,11 @@ def due_digests(leader, reports, index, *, is_late):
     excused = leader.silent | {node for node, each in reports.items() if not each.has_state}
     if not is_late and (1 not in votes or {*leader.state.membership.voters} - excused - {*votes}):
         return None
-    opinions = {votes[node] for node in votes if reports[node].is_verified} or {*votes.values()}
+    heard = {node for node in votes if reports[node].is_verified}
+    if reports.get(1) and reports[1].is_verified:
+        helpers = {node for node in votes if reports[node].stage is not Stage.RUNS}
+        heard -= helpers | leader.state.constraints.other_surroundings
+    opinions = {votes[node] for node in heard} or {*votes.values()}
     for common in (opinions, {Marked(index, each.results) for each in opinions}):
         if len(common) == 1 and 1 in votes:
             return common.pop()
@@ -121,9 +126,11 @@ def test_a_record_has_only_digests_with_a_quorum_or_without_dissent():
                 int(random.random() < 0.15) for _ in range(6)
             )
             marked = None if lacks_state or is_busy else Marked(index - old, results, state, serializer)
+            stage = Stage.READY if node > 1 and random.random() < 0.2 else Stage.RUNS
             reports[node] = CodeReport(
-                0, 2, has_state=not lacks_state, is_verified=random.random() < 0.6, marked=marked
+                0, 2, None, stage, not lacks_state, is_verified=random.random() < 0.6, marked=marked
             )
+        leader.state.constraints = Constraints(other_surroundings=frozenset(random.sample(range(2, 12), 2)))
         leader.state.term, now = random.choice((2, 2, 2, 4)), random.choice((1, MARK_INTERVAL))
         due = leader.state.term == 2 and due_digests(leader, reports, index, is_late=now > 1)
         for _ in range(2):

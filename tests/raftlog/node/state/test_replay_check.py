@@ -48,7 +48,7 @@ def levels(world, group=META_GROUP):
 
 
 @pytest.mark.parametrize("method", [Till.sell, Till.sell_quietly], ids=["result", "no result"])
-@pytest.mark.parametrize("how", ["term", "kill", "power"])
+@pytest.mark.parametrize("how", ["unsaved", "kill", "power"])
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_no_node_serves_another_state_until_the_change_is_undone(nodes, how, method):
     async def scenario(world):

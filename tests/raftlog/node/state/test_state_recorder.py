@@ -19,7 +19,7 @@ def ask(world, *call):
     return node_of(world.hosts[0]).query(META_GROUP, 1, encode_call(*call))
 
 
-@pytest.mark.parametrize("how, pause", [("term", 0), ("kill", 10)])
+@pytest.mark.parametrize("how, pause", [("unsaved", 0), ("kill", 10)])
 @pytest.mark.parametrize("size", [0, 2 * SMALL_STATE], ids=["beyond the budget", "large"])
 def test_a_state_that_was_not_digested_at_once_is_digested_later_or_at_the_exit(size, how, pause):
     async def scenario(world):
@@ -48,7 +48,7 @@ async def test_keys_that_a_query_adds_to_a_defaultdict_are_ignored_and_its_other
     assert await totals_served(world, 2) == set()
 
 
-@pytest.mark.parametrize("how", ["term", "kill"])
+@pytest.mark.parametrize("how", ["unsaved", "kill"])
 def test_a_query_that_changes_the_state_gets_a_warning_and_no_alarm(how):
     async def scenario(world):
         for _ in range(3):

@@ -1,0 +1,48 @@
+"""`TakeoverCheck`: hands snapshots of other code to the node's class, and reports what that class fails at or drops."""
+
+from collections.abc import AsyncIterator
+from functools import partial
+from typing import Final
+
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
+from raftlog.node.state.replica_state import ReplicaState
+from raftlog.storage.snapshots import Manifest
+
+MANUAL: Final = "`raftlog docs class-upgrades`"
+
+
+class Rejected(Exception):
+    """The node's class cannot take over a state. The message gives the reason and the ways out."""
+
+
+class TakeoverCheck:
+    """Runs the `Takeover` of one replica outside the event loop."""
+
+    def __init__(self, replica: ReplicaState, *, accepts_loss: bool) -> None:
+        self._context = replica.context
+        self._applier = replica.applier
+        self._takeover = Takeover(replica.applier, accepts_loss=accepts_loss)
+
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool) -> TakenOver:
+        """Restore a snapshot's stream with the node's own class. Raises Rejected."""
+        restore = self._takeover.rehearse if is_rehearsal else self._takeover.restore
+        try:
+            return await self._context.offload.feed(pieces, restore)
+        except (SnapshotRefused, StateLost) as error:
+            reason = str(error).removesuffix(f" ({MANUAL})")
+            if isinstance(error, StateLost):
+                approval = self._applier.gate.code.id_of_all_hosts
+                reason += f". If that is intended, start the nodes with --accept-code {approval}"
+            raise Rejected(f"{reason} ({MANUAL})") from error
+
+    async def keep_dropped(self, taken: TakenOver, old: Manifest) -> str:
+        """Store what the class has dropped from the snapshot `old`, and return a warning; "" if it drops nothing."""
+        if not taken.dropped:
+            return ""
+        keep = partial(self._context.codes.keep_dropped, self._applier.group, old.meta.last.index)
+        place = await self._context.offload.feed(
+            self._context.wal.snapshots.stream(old), lambda pieces: keep(taken.old_attributes(pieces))
+        )
+        return f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}"

@@ -1,0 +1,474 @@
+"""Releases change libraries and settings along with the code, and every acknowledged result stays true."""
+
+import asyncio
+import re
+from contextlib import suppress
+from contextvars import ContextVar
+from itertools import permutations
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from raftlog import CallFailed, CallUnknown, Machine, command, query
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.restore import restore
+from raftlog.core.deployment import RELEASE, Stage
+from raftlog.core.membership_change import AddLearner
+from raftlog.core.roles.follower import Follower
+from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
+from raftlog.node.conditions import Notice
+from raftlog.testing.network import NetworkConditions
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.node.deploying.support import deployer_of, wait_until_in_force, wait_until_ready
+from tests.raftlog.node.state.support import stop
+from tests.support.cluster import (
+    SimulatedCluster,
+    as_member,
+    client_of,
+    leader_of,
+    machine_of,
+    node_of,
+    run_cluster,
+    wait_for_equal_states,
+    wait_for_leader,
+)
+from tests.support.polling import until
+from tests.support.scenarios import simulated
+from tests.support.seeds import few
+
+RATE = ContextVar("rate", default=1)
+"""What the library of the running host computes. A node's tasks inherit the value from its start."""
+
+
+class Shop(Machine):
+    totals: dict[int, int]
+
+    def __init__(self) -> None:
+        self.totals = {}
+
+    @command
+    def place(self, id: int) -> int:
+        self.totals[id] = RATE.get()
+        return self.totals[id]
+
+    @command
+    def place_quietly(self, id: int) -> None:
+        self.totals[id] = RATE.get()
+
+    @query
+    def read(self) -> dict[int, int]:
+        return self.totals
+
+
+class Edited(Shop):
+    name = "Shop"
+
+
+class SelfSaving(Shop):
+    """No digest covers the state of this class."""
+
+    def capture(self):
+        return dict(self.totals)
+
+    def write(self, view):
+        yield repr(view).encode()
+
+    def restore(self, chunks, version):
+        self.totals = {
+            int(id): int(total) for id, total in re.findall(r"(\d+): (\d+)", b"".join(chunks).decode())
+        }
+
+
+def _run_shop(scenario, machine=Shop, **options) -> None:
+    async def begin(world) -> None:
+        await until(lambda: all(deployer_of(host).deployment for host in world.founders), 30)
+        await scenario(world)
+
+    run_cluster(begin, machine=machine, **options)
+
+
+shop_test = simulated(_run_shop, provided=1)
+
+
+async def start(host, rate, **environment) -> None:
+    """Start a host whose library computes `rate`. By default raftlog sees that as the library's version."""
+    host.codes.environment = environment or ({"money": str(rate)} if rate != 1 else {})
+    token = RATE.set(rate)
+    await host.start()
+    RATE.reset(token)
+
+
+async def deploy(host, rate, **environment) -> None:
+    await host.stop()
+    await start(host, rate, **environment)
+    await wait_until_ready(host)
+
+
+async def place(world, id, method=Shop.place):
+    async with client_of(world, "buyer", deadline=30) as client:
+        return await client.call(method, id)
+
+
+async def totals(world, deadline=30):
+    async with client_of(world, "reader", deadline=deadline) as client:
+        return await client.call(Shop.read)
+
+
+def leader_last(world):
+    return sorted(world.hosts, key=lambda host: host is leader_of(world))
+
+
+def running(world):
+    return [host for host in world.hosts if host.node is not None]
+
+
+def problems(world) -> str:
+    return " ".join(deployer_of(host).problem for host in running(world))
+
+
+def notices(world, name) -> list[str]:
+    conditions = (each for host in running(world) for each in node_of(host).report.conditions())
+    return [each.sentence for each in conditions if each.name is name]
+
+
+async def assert_nothing_is_served(world) -> None:
+    with pytest.raises(CallFailed):
+        await totals(world, deadline=10)
+
+
+@pytest.mark.parametrize(
+    "environment", [{"money": "2"}, {"the file rates.json": "#2"}, {RELEASE: "2"}], ids=str
+)
+@pytest.mark.parametrize("method", [Shop.place, Shop.place_quietly], ids=["result", "no result"])
+@pytest.mark.parametrize("machine", [Shop, SelfSaving])
+def test_another_environment_takes_effect_at_one_entry(machine, method, environment):
+    @shop_test(machine=machine)
+    async def scenario(world):
+        for id, host in enumerate(leader_last(world)):
+            await place(world, id, method)
+            await deploy(host, 2, **environment)
+            if id == 1:
+                await wait_until_in_force(host)
+        assert await totals(world) == {0: 1, 1: 1, 2: 2}
+        assert [machine_of(host).totals for host in world.hosts] == [{0: 1, 1: 1, 2: 2}] * 3
+        assert deployer_of(host).deployment.code.per_host == ()
+
+    scenario()
+
+
+@pytest.mark.parametrize("keeps_sources", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_after_a_clean_stop_under_load_any_release_serves_what_was_acknowledged(nodes, keeps_sources):
+    @shop_test(nodes=nodes)
+    async def scenario(world):
+        acknowledged = {}
+
+        async def load(client, first):
+            for id in range(first, first + 1000):
+                with suppress(CallFailed, CallUnknown):
+                    acknowledged[id] = await client.call(Shop.place, id)
+
+        async with client_of(world, "load", deadline=2) as client:
+            loads = [asyncio.create_task(load(client, first)) for first in (0, 1000, 2000)]
+            await until(lambda: len(acknowledged) > 20, interval=0.001)
+            await asyncio.gather(*(host.stop() for host in world.hosts))
+            for task in loads:
+                task.cancel()
+        world.machine = Edited
+        for host in world.hosts:
+            if not keeps_sources:
+                host.codes.stored.clear()
+            await start(host, 2)
+        await wait_until_in_force(*world.hosts)
+        assert acknowledged.items() <= (await totals(world)).items()
+        assert (await place(world, -1), notices(world, Notice.STATE_UNVERIFIED)) == (2, [])
+
+    scenario()
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
+@pytest.mark.parametrize("is_named", [True, False])
+@pytest.mark.parametrize("method", [Shop.place, Shop.place_quietly], ids=["result", "no result"])
+def test_replays_never_outrank_the_node_that_ran_the_commands(method, is_named, order):
+    @shop_test()
+    async def scenario(world):
+        canary, second, leader = hosts = leader_last(world)
+        world.machine, environment = Edited, {"money": "2"} if is_named else {"other": ""}
+        if not is_named:  # the helpers seem to have the old environment
+            canary.codes._on_host = second.codes._on_host = leader.codes._on_host = lambda code: code
+        await deploy(canary, 2, **environment)
+        await second.stop()
+        await place(world, 1, method)
+        await leader.stop()
+        await canary.stop()
+        for position in order:
+            await start(hosts[position], 2, **environment)
+            await asyncio.sleep(5 * is_named)
+        await wait_until_in_force(*hosts)
+        assert await totals(world) == {1: 1}
+
+    scenario()
+
+
+@pytest.mark.parametrize("remedy", ["previous release", "accept"])
+@pytest.mark.parametrize("returns", [True, False])
+@shop_test()
+async def test_a_killed_leaders_results_wait_for_its_release_or_for_an_operator(world, returns, remedy):
+    canary, second, leader = leader_last(world)
+    await deploy(canary, 2)
+    await second.stop()
+    assert await place(world, 1) == 1
+    await stop(leader, "kill")
+    for host in (second, leader) if returns else (second,):
+        await start(host, 2)
+    await assert_nothing_is_served(world)
+    named = re.search(r"start (\w+) with the previous release", problems(world))[1]
+    assert named == leader.name or not returns
+    if remedy == "accept":
+        assert [text for host in running(world) for text in node_of(host).replica(0).accept_replay()]
+    else:
+        await deploy(next(host for host in world.hosts if host.name == named), 1)
+    assert await totals(world) == {1: 2 if remedy == "accept" else 1}
+
+
+@shop_test()
+async def test_a_helper_in_its_own_environment_needs_no_absent_node(world):
+    canary, second, leader = leader_last(world)
+    world.machine = Edited
+    await deploy(canary, 1)
+    await second.stop()
+    await place(world, 1)
+    await leader.crash()
+    await start(second, 1)
+    assert (await totals(world), notices(world, Notice.STATE_UNVERIFIED)) == ({1: 1}, [])
+
+
+@shop_test(machine=SelfSaving, nodes=1)
+async def test_a_replay_that_no_digest_covers_is_reported_until_an_operator_has_seen_that(world):
+    (host,) = world.hosts
+    await place(world, 1)
+    for _ in range(2):
+        await stop(host, "kill")
+        await start(host, 1, money="2")
+        assert await totals(world) == {1: 1}
+        assert ["check your data" in each for each in notices(world, Notice.STATE_UNVERIFIED)] == [True]
+    assert not node_of(host).impairments
+    node_of(host).replica(0).accept_replay()
+    assert not notices(world, Notice.STATE_UNVERIFIED)
+
+
+@shop_test()
+async def test_two_releases_are_never_taken_for_the_settings_of_two_hosts(world):
+    canary, second, leader = leader_last(world)
+    world.machine = Edited
+    canary.codes.modules, second.codes.modules = {"fees": 4900}, {"fees": 490}
+    await deploy(canary, 1)
+    await deploy(second, 1)
+    await asyncio.sleep(5)
+    assert deployer_of(leader).stage is Stage.RUNS
+    assert "with --per-host fees" in deployer_of(leader).status.waits_for
+    for host in (canary, second):
+        host.codes.per_host = ("fees",)
+        await deploy(host, 1)
+    await wait_until_in_force(canary, second)
+    assert deployer_of(canary).deployment.code.per_host == ("fees",)
+
+
+@pytest.mark.parametrize("rates, serves", [((1, 1), True), ((2, 3), False)])
+@shop_test()
+async def test_nodes_that_have_drifted_apart_fail_over_only_if_their_replays_agree(world, rates, serves):
+    *followers, leader = leader_last(world)
+    for host, rate in zip(followers, rates, strict=True):
+        await deploy(host, rate, money=host.name)
+    await place(world, 1)
+    await leader.crash()
+    if serves:
+        assert await place(world, 2) == 1
+    else:
+        await assert_nothing_is_served(world)
+        assert "with the previous release" in problems(world)
+    await start(leader, 1)
+    assert (await totals(world))[1] == 1
+
+
+async def form(cluster, level=LEVEL):
+    """Return a cluster whose hosts have had different libraries from the beginning."""
+    await cluster.stop()
+    world = SimulatedCluster(2, machine=Shop, weather=NetworkConditions(), level=level, first_level=level)
+    for host in world.hosts:
+        host.codes.environment = {"money": host.name}
+    await world.start()
+    return world
+
+
+@pytest.mark.parametrize("level", [NAMES_ENVIRONMENT - 1, LEVEL])
+@shop_test(nodes=1)
+async def test_hosts_that_differ_for_good_fail_over_with_a_warning_until_they_are_equal(unused, level):
+    world = await form(unused, level=level)
+    await place(world, 1)
+    assert (deployer_of(leader_of(world)).deployment.code.environment is None) == (level < LEVEL)
+    world.level = LEVEL
+    for host in world.hosts:
+        await deploy(host, 1, money=host.name)
+    await until(
+        lambda: all(deployer_of(host).deployment.code.per_host == ("money",) for host in world.hosts), 30
+    )
+    assert ["money" in each for each in notices(world, Notice.HOST_DIFFERS)] == [True, True]
+    await (leader := leader_of(world)).crash()
+    assert await place(world, 2) == 1
+    await start(leader, 1, money=leader.name)
+    for host in world.hosts:
+        await deploy(host, 1, money="2")
+    await until(lambda: not any(deployer_of(host).deployment.code.per_host for host in world.hosts), 30)
+    assert not any("holds commands" in line for line in world.log)
+    assert not notices(world, Notice.HOST_DIFFERS)
+    await world.stop()
+
+
+@pytest.mark.parametrize("method", [Shop.place, Shop.place_quietly], ids=["result", "no result"])
+@shop_test(nodes=1)
+async def test_hosts_that_differ_for_good_do_not_outvote_their_leader(unused, method):
+    world = await form(unused)
+    await wait_until_in_force(*world.hosts)
+    *followers, leader = leader_last(world)
+    for host in followers:
+        await deploy(host, 2, money=host.name)
+    await place(world, 1, method)
+    node_of(leader).replica(0).raft.compare_states(world.clock.monotonic())
+    await until(lambda: all(machine_of(host).totals == {1: 1} for host in world.hosts), 20)
+    await wait_until_ready(*world.hosts)
+    assert leader_of(world) is leader
+    await world.stop()
+
+
+@shop_test(nodes=1)
+async def test_a_new_leader_does_not_impose_what_it_has_computed_as_a_follower(unused):
+    world = await form(unused)
+    await wait_until_in_force(*world.hosts)
+    odd, _, leader = leader_last(world)
+    await deploy(odd, 2, money=odd.name)
+    with patch.object(Follower, "_compare"):
+        await place(world, 1)
+        await node_of(leader).transfer(0, odd.id)
+    await asyncio.sleep(10)
+    assert [machine_of(host).totals for host in world.hosts] == [{1: 1}] * 3
+    await world.stop()
+
+
+@pytest.mark.parametrize("has_commands", [False, True])
+@shop_test(nodes=1, non_members=1)
+async def test_a_new_nodes_library_belongs_to_its_host_only_before_the_first_command(world, has_commands):
+    first, new = world.hosts
+    if has_commands:
+        await place(world, 1)
+    new.codes.environment = {"money": "2"}
+    changes = [AddLearner(as_member(new))]
+    await node_of(first).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await new.bootstrap(world.membership)
+    await new.start()
+    await asyncio.sleep(5)
+    assert deployer_of(first).deployment.code.per_host == (() if has_commands else ("money",))
+
+
+class Renamed(Machine):
+    name = "Shop"
+    sums: dict[int, int]
+
+    def __init__(self) -> None:
+        self.sums = {}
+
+
+class Emptied(Machine):
+    name = "Shop"
+
+
+@pytest.mark.parametrize("machine", [Renamed, Emptied])
+@shop_test(nodes=1)
+async def test_a_restored_node_loses_no_value_unnoticed(old, tmp_path, machine):
+    await place(old, 1)
+    await back_up_to(SimNodes(old), file := tmp_path / "backup")
+    await old.stop()
+    new = SimulatedCluster(2, nodes=1, machine=machine, weather=NetworkConditions(), cluster=old.cluster + 1)
+    await restore(file, check_backup(file), [host.disk for host in new.hosts], clock=new.clock)
+    await new.start()
+    (host,) = new.hosts
+    await asyncio.sleep(10)
+    if machine is Renamed:
+        assert ("totals" in problems(new), node_of(host).serving) == (True, False)
+        new.machine = Shop
+        await deploy(host, 1)
+        assert await totals(new) == {1: 1}
+    else:
+        await wait_for_leader(new)
+        assert ["Shop.totals" in each for each in notices(new, Notice.VALUES_DROPPED)] == [True]
+    await new.stop()
+
+
+@shop_test()
+async def test_dropped_values_are_shown_until_an_operator_has_seen_that(world):
+    await place(world, 1)
+    world.machine = Emptied
+    for host in (*world.hosts, *world.hosts):
+        await deploy(host, 1)
+    assert len(notices(world, Notice.VALUES_DROPPED)) == 2
+    for host in world.hosts:
+        node_of(host).replica(0).accept_replay()
+        await deploy(host, 1)
+    assert not notices(world, Notice.VALUES_DROPPED)
+
+
+@pytest.mark.parametrize("seed", few(range(200), 2, sample=12))
+def test_random_releases_and_kills_keep_every_acknowledged_result(seed):
+    random = Random(seed)
+
+    @shop_test(seed=seed, nodes=random.choice((1, 3, 3, 5)))
+    async def scenario(world):
+        acknowledged, kills = {}, random.random() < 0.7
+        releases = dict.fromkeys(world.hosts, (Shop, 1))
+
+        async def load(client):
+            for id in range(100_000):
+                with suppress(CallFailed, CallUnknown):
+                    acknowledged[id] = await client.call(Shop.place, id)
+                await asyncio.sleep(random.random() * 0.3)
+
+        async def install(hosts, release):
+            await asyncio.gather(
+                *(stop(host, "kill" if kills and random.random() < 0.4 else "term") for host in hosts)
+            )
+            for host in hosts:
+                world.machine, rate = releases[host] = release
+                await start(host, rate)
+                await asyncio.sleep(random.choice((0, 0, 3)))
+
+        async def operate(previous):
+            """Wait until all nodes are ready, and do meanwhile what the messages say."""
+            for _ in range(120):
+                await asyncio.sleep(1)
+                if not any(node_of(host).why_not_ready() for host in world.hosts):
+                    return
+                if named := re.search(r"start (\w+) with the previous release", problems(world)):
+                    assert kills, "clean stops need no operator"
+                    host = next(host for host in world.hosts if host.name == named[1])
+                    await host.stop()
+                    world.machine, rate = releases[host] = previous
+                    await start(host, rate)
+                    await asyncio.sleep(10)
+            pytest.fail(f"the nodes are not ready: {problems(world)}")
+
+        async with client_of(world, "load", deadline=5) as client:
+            loading, previous = asyncio.create_task(load(client)), (Shop, 1)
+            for rate in range(2, 5):
+                release = random.choice((Shop, Edited)), rate
+                while late := [host for host in world.hosts if releases[host] != release]:
+                    await install(random.sample(late, random.randint(1, len(late))), release)
+                    await operate(previous)
+                await wait_until_in_force(*world.hosts)
+                previous = release
+            loading.cancel()
+        assert await place(world, -1) == 4
+        await wait_for_equal_states(world)
+        assert all(acknowledged.items() <= machine_of(host).totals.items() for host in world.hosts)
+
+    scenario()
