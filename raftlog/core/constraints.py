@@ -19,6 +19,8 @@ class Constraints(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node is a standby that has never known a leader: all nodes may have restarted with new code."""
     promotable_standbys: frozenset[NodeId] = frozenset()
     """On a leader, the followers that may become voters although their code is not in force."""
+    heirs: frozenset[NodeId] | None = None
+    """On a leader, the followers that run the code in force. If set, it leaves the voters only if one of them stays."""
     other_surroundings: frozenset[NodeId] = frozenset()
     """On a leader, the followers with other libraries or settings. They never outvote what it has acknowledged."""
     prepared_switch: tuple[EntryId, bytes] | None = None

@@ -51,6 +51,8 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
 
 
 UNKNOWN_ORIGIN = Origin()
+STANDBY_CODE = 1 << 63
+"""The `Origin.code` of a node whose code is not in force, and which may therefore apply nothing."""
 
 
 def may_compare(first: Origin, second: Origin) -> bool:

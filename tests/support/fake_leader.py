@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from msgspec.structs import replace
 
 from jepsen_like.sim.notation import membership
+from raftlog.core.constraints import Constraints
 from raftlog.core.ids import NOTHING, EntryId
 from raftlog.core.ready import Proposed, TransferBegun
 from raftlog.core.settings import Settings
@@ -27,6 +28,7 @@ class FakeLeader:
         self.state = SimpleNamespace(
             node=1, term=2, membership=members, settings=Settings(), snapshot=NOTHING, disk=disk
         )
+        self.state.constraints = Constraints()
         self.state.memberships = [SimpleNamespace(index=0, membership=members)]
         self.voters = {*members.voters, *members.outgoing}
         self.silent = set(random.sample(range(2, 7), 2))

@@ -8,6 +8,7 @@ may become a voter.
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from raftlog.core.digests import STANDBY_CODE
 from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.leadership.progress import Mode, Progress
 from raftlog.core.membership import Member, Membership
@@ -103,7 +104,8 @@ class Reconfiguration:
         """
         for node, (_, index) in tuple(self._departing.items()):
             progress = self._progress[node]
-            knows_of_removal = progress.applied >= index and self._state.committed >= index
+            seen = progress.match_index if progress.origin.code == STANDBY_CODE else progress.applied
+            knows_of_removal = seen >= index and self._state.committed >= index
             # A move waits for this step, and a node with a full disk may respond forever without applying anything.
             # The group list tells the nodes of a placed group of their removal too.
             if self._state.chosen_leader is not None and self._state.committed >= index:
@@ -197,7 +199,9 @@ class Reconfiguration:
         if newest.index > self._state.committed:
             return None
         if newest.membership.joint:
-            return leave_joint(newest.membership)
+            heirs, voters = self._state.constraints.heirs, newest.membership.voters
+            can_serve = heirs is None or self._state.node in voters or not heirs.isdisjoint(voters)
+            return leave_joint(newest.membership) if can_serve else None
         for node in self._waiting:
             if self.caught_up(node) and self._alive(node) and self._can_take_over(node):
                 wanted = self.begin(_promotion(self._members[node]), None, force=False)

@@ -455,7 +455,7 @@ class Deployer:
         if self.switching is not None and (not self._raft.leads or self.switching.term != state.term):
             self.switching.end()
             self.switching, self._reports, self._notified = None, {}, {}
-            self._raft.constrain(other_surroundings=frozenset())
+            self._raft.constrain(other_surroundings=frozenset(), heirs=None)
         if self.standby is None and not self._is_restoring:
             self._last_standby = None  # the fetched snapshot was of the node's own code
             self._note_deployment()
@@ -552,14 +552,15 @@ class Deployer:
         )
 
     def _introduces(self, *, is_usable: bool) -> bool:
-        """Return whether to tell the leader what the node's class runs on: for a while, or until the log names that."""
+        """Return whether to tell the leader what the node's class runs on: for a while, or while it waits for that."""
         state, deployment, now = self._state, self.deployment, self._context.clock.monotonic()
         if not self._applier.gate.code.id:
             return False
         occasion = state.term, self._raft.leader, deployment and deployment.since, is_usable
         if occasion != self._introduction[0]:
             self._introduction = occasion, now + _LIFETIME_TIMEOUTS * state.settings.election_timeout
-        return self._raft.leads or now < self._introduction[1] or self._lacks_environment
+        is_awaited = self._lacks_environment or state.membership.joint
+        return self._raft.leads or now < self._introduction[1] or is_awaited
 
     @property
     def _lacks_environment(self) -> bool:
@@ -636,17 +637,18 @@ class Deployer:
         elsewhere = (
             node for node, report in introductions.items() if report.surroundings != self._surroundings
         )
+        codes = {node: each.code for node, each in introductions.items() if each.code is not None}
         has_acknowledged = standby is None and self._replica.may.vouch
         self._raft.constrain(
             promotable_standbys=self._promotable_standbys(reports) if len(reports) > 1 else frozenset(),
             other_surroundings=frozenset(elsewhere if has_acknowledged else ()),
+            heirs=self._heirs(codes),
         )
         # The leader decides only once it knows the code in force at the end of its log.
         applied = self._replica.applied if standby is None else standby.known_to
         is_current = state.log.term_at(applied) == state.term and applied >= switching.switch_index
         if switching.crossing is not None or (is_current and not self._is_restoring):
             if state.committed >= switching.switch_index and (standby is None or self.deployment is not None):
-                codes = {node: each.code for node, each in introductions.items() if each.code is not None}
                 switching.run(self.deployment, reports, codes, now)
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
                 self._log_acceptance(switching, now)
@@ -671,19 +673,39 @@ class Deployer:
         at, state = None if self.standby is None else self.standby.crossed, self._state
         return at is not None and at.term < state.term == state.log.term_at(at.index + 1)
 
+    def _heirs(self, codes: dict[NodeId, Code]) -> frozenset[NodeId] | None:
+        """Return the members that could serve without this leader, or None if it need not care.
+
+        Otherwise the leader stays in the joint membership, until the state has crossed to the code of the next voters.
+        """
+        deployment = self.deployment
+        if self.standby is not None or deployment is None or deployment.code.environment is None:
+            return None
+        return frozenset(node for node, code in codes.items() if code.may_run(deployment.code))
+
     def _promotable_standbys(self, reports: dict[NodeId, CodeReport]) -> frozenset[NodeId]:
-        """Return the prepared standbys that would not replace the last voter that can run the code in force."""
+        """Return the prepared standbys that would not replace the last voter that can run the code in force.
+
+        A leader that is being drained may be replaced all the same, since it hands over the state first.
+        """
         membership, silent = (
             self._state.membership,
             {peer.id for peer in self._raft.role.peers if peer.silent},
         )
         holders = {node for node in membership.ids if node not in reports or reports[node].has_state} - silent
+        is_leaving = (
+            self._heirs({}) is not None and self._state.node in self._context.wal.listed.policy.draining
+        )
         return frozenset(
             member.id
             for member in membership.members
             if member.id in reports
             and reports[member.id].stage in (Stage.READY, Stage.OUTDATED)
-            and (not holders or holders & {member.id, *membership.voters} - {member.replaces})
+            and (
+                not holders
+                or holders & {member.id, *membership.voters} - {member.replaces}
+                or (is_leaving and reports[member.id].stage is Stage.READY)
+            )
         )
 
     def _notify(self, switching: Switching, reports: dict[NodeId, CodeReport], now: Micros) -> None:

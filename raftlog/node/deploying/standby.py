@@ -99,8 +99,8 @@ class _Replay:
             self.state_to += self.state_to == entry.index - 1
 
     def confirm(self, logged: Marked | None, at: Index) -> None:
-        """Note that the replay, which is at the index `at`, does not contradict the digests of its last mark."""
-        if logged is None or self.marked is None or self.marked.index != logged.index:
+        """Note that the replay, which is at the index `at`, was compared with the digests of a mark."""
+        if logged is None or self.marked is None or self.marked.index < logged.index:
             return
         index = at if self._last_command < logged.index else logged.index
         if logged.results is not None:

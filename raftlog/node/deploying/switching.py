@@ -202,7 +202,7 @@ class Switching:
         offers = reports if is_patient or is_orphaned else self._without_fetches(reports)
         candidate = choose_code(deployment.code, offers, quorum)
         is_served = own.stage is Stage.RUNS or bool(runners) or is_patient
-        has_quorum = candidate is not None and quorum.agrees(candidate.voters.__contains__)
+        has_quorum = candidate is not None and quorum.agrees({*candidate.voters, *self._leaving}.__contains__)
         is_alone = not is_served and not has_quorum and self._may_serve_alone(deployment.code, offers)
         if is_alone:
             candidate = candidate_of(state.node, deployment.code, offers, quorum)
@@ -235,6 +235,13 @@ class Switching:
         else:
             is_preparing = any(report.stage is Stage.PREPARING for report in offers.values())
             self.is_stuck = not is_patient and not is_preparing
+
+    @property
+    def _leaving(self) -> set[NodeId]:
+        """The outgoing voters, if no other voter runs the code in force. They support the code of the next voters."""
+        membership, heirs = self._state.membership, self._state.constraints.heirs
+        is_last = heirs is not None and heirs.isdisjoint(membership.voters)
+        return set(membership.outgoing) - set(membership.voters) if is_last else set()
 
     def _judge(self, reports: Reports) -> Verdict:
         """Judge the replay of this leader's helper."""
@@ -296,7 +303,9 @@ class Switching:
             self.waits_for = "its turn, because other groups are switching"
             self._replica.context.schedule_full_run_at(now + self._state.settings.heartbeat // 4, now)
             return
-        if self._state.membership.joint or (at := self._marks.append_mark(now)) is None:
+        if (self._state.membership.joint and not self._leaving) or (
+            at := self._marks.append_mark(now)
+        ) is None:
             return
         self.crossing = Crossing(at, candidate.code, is_orphaned=is_orphaned)
         if not _runs(reports[self._state.node]):
@@ -331,7 +340,9 @@ class Switching:
         passive = [
             node for node, each in present.items() if each.stage is Stage.OUTDATED or crossing.is_orphaned
         ]
-        if not state.membership.quorum.agrees(self._candidates.__contains__):  # the leader serves alone
+        if self._leaving:
+            passive += self._leaving
+        elif not state.membership.quorum.agrees(self._candidates.__contains__):  # the leader serves alone
             passive += _with_logic_of(crossing.code, reports) - {*self._candidates}
         trying = [
             node

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from raftlog.core.deployment import Deployment, Evidence
-from raftlog.core.digests import Origin
+from raftlog.core.digests import STANDBY_CODE, Origin
 from raftlog.core.entry import Command, CommandId, Entry
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.persistent_state import Recovered, SnapshotMeta
@@ -36,8 +36,6 @@ from raftlog.node.state.state_recorder import StateRecorder
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 
-STANDBY_CODE: Final = 1 << 63
-"""The code in a standby's `Origin`."""
 _POLL_SECONDS: Final = 0.01
 
 

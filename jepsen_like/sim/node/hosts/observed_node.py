@@ -18,7 +18,7 @@ from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.deployment import CodeNotice, CodeReport
-from raftlog.core.digests import UNKNOWN_ORIGIN
+from raftlog.core.digests import STANDBY_CODE, UNKNOWN_ORIGIN
 from raftlog.core.entry import Entry
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId, Term
@@ -35,7 +35,6 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.log_writer import DurabilityListener, LogWriter
-from raftlog.node.state.replica_state import STANDBY_CODE
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
 _FORWARDS = {Forward: "forward", ForwardReply: "forward-answer"}

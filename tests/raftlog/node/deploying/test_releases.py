@@ -9,6 +9,7 @@ from random import Random
 from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog import CallFailed, CallUnknown, Machine, command, query
 from raftlog.admin.backup.reader import check_backup
@@ -18,6 +19,7 @@ from raftlog.core.membership_change import AddLearner
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
 from raftlog.node.conditions import Notice
+from raftlog.node.membership.removal import Removed
 from raftlog.testing.network import NetworkConditions
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.node.deploying.support import deployer_of, wait_until_in_force, wait_until_ready
@@ -369,6 +371,25 @@ async def test_a_new_nodes_library_belongs_to_its_host_only_before_the_first_com
     await new.start()
     await asyncio.sleep(5)
     assert deployer_of(first).deployment.code.per_host == (() if has_commands else ("money",))
+
+
+@pytest.mark.parametrize("machine", [Shop, Edited])
+@shop_test(nodes=1, non_members=1)
+async def test_the_only_voter_hands_its_state_to_a_replacement_with_another_release(world, machine):
+    old, new = world.hosts
+    await place(world, 0)
+    changes = [AddLearner(replace(as_member(new), replaces=old.id, promote_when_ready=True))]
+    await node_of(old).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await new.bootstrap(world.membership)
+    world.machine, acknowledged = machine, {0: 1}
+    await start(new, 2)
+    async with client_of(world, "buyer", [old, new], deadline=30) as client:
+        for id in range(1, 300):
+            acknowledged[id] = await client.call(Shop.place, id)
+            await asyncio.sleep(0.02)
+    assert node_of(new).status().membership.quorum.voters == (new.id,)
+    assert (machine_of(new).totals, acknowledged[id]) == (acknowledged, 2)
+    assert (await old.death()).subgroup(Removed)
 
 
 class Renamed(Machine):

@@ -142,7 +142,7 @@ async def test_the_others_serve_while_one_node_has_halted(world):
     await run(world, (Till.sell, 10))
     await asyncio.sleep(1)
     host = follower_of(world)
-    await host.stop()
+    await stop(host, "unsaved")
     OUTSIDE["rate"] = 3
     await host.start()
     await asyncio.sleep(1)
@@ -224,14 +224,14 @@ async def test_a_snapshot_of_the_leader_does_not_end_a_halt(world):
     await run(world, (Till.sell, 10))
     await asyncio.sleep(1)
     host = follower_of(world)
-    await host.stop()
+    await stop(host, "unsaved")
     for _ in range(200):
         await run(world, (Till.note,))
     OUTSIDE["rate"] = 3
     await host.start()
     await asyncio.sleep(10)
     assert "replay differs" in warnings_of(host)
-    await host.stop()
+    await stop(host, "unsaved")
     OUTSIDE["rate"] = 2
     await host.start()
     await wait_for_equal_states(world)
