@@ -21,7 +21,9 @@ def command(invocation: Invocation, machine: str | None) -> None:
     state that the replay produces now, and the acknowledged state is lost.
 
     The command also confirms that a fault in the log of an earlier release is not new. The nodes then take snapshots
-    again, and the feature level rises. It also ends the warnings about checks of a changed class that could not run.
+    again, and the feature level rises. It approves the loss for which a node has rejected new code. It also ends the
+    notices about dropped values, unverified states, and checks of a changed class that could not run.
+
     Exit code 1: a node did not respond; repeat the command when it does.
     """
     rows, missing = invocation.run(lambda operator, addresses: _accept(operator, addresses, machine))
