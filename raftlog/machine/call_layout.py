@@ -326,7 +326,11 @@ def _candidates(data: bytes, alternatives: Sequence[Layout]) -> list[Layout]:
         forms: tuple[Form, ...] = Form.NAMED, Form.MODEL, Form.DICT
     else:
         forms = (Form.POSITIONAL, Form.ITEMS) if _is_array(data) else (Form.VALUE,)
-    return [each for each in alternatives if each.form in forms and not _has_other_tag(data, each)]
+    return [
+        each
+        for each in alternatives
+        if (each.form in forms or each.name == "Any") and not _has_other_tag(data, each)
+    ]
 
 
 def _has_rival(layout: Layout, alternatives: Sequence[Layout]) -> bool:

@@ -133,6 +133,7 @@ def test_a_new_member_of_a_union_is_not_read_as_an_old_member() -> None:
     assert arrived(cat | dog, cat, cat("Tom")) == cat("Tom")
     assert arrived(dog, cat | dog, dog("Rex")) == dog("Rex")
     assert arrived(dt.date | dt.datetime, dt.date, dt.date(2030, 1, 1)) == dt.date(2030, 1, 1)
+    assert arrived(cat | dog | Any, cat | Any, {"any": 1}) == {"any": 1}
     with pytest.raises(UnknownPart, match="Dog in `value`"):
         arrived(cat | dog, cat, dog("Rex"))
 
