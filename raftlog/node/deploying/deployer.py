@@ -650,6 +650,8 @@ class Deployer:
         if switching.crossing is not None or (is_current and not self._is_restoring):
             if state.committed >= switching.switch_index and (standby is None or self.deployment is not None):
                 switching.run(self.deployment, reports, codes, now)
+            if switching.is_outranked and standby is not None:
+                standby.drop_helper()
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
                 self._log_acceptance(switching, now)
                 self.marks.lead(reports, now)

@@ -170,6 +170,7 @@ class Standby:
         self._failure = ""
         self.has_unproved_replay = False
         """Whether the standby has failed because of a replay with its own class, and not because of a loss."""
+        self._drops_helper = False
         self._has_deferred = False
         """Whether the standby has once left a crossing without the old code to a node that knows more."""
         self._notices: dict[Notice, str] = {}
@@ -209,6 +210,11 @@ class Standby:
     def wake(self) -> None:
         """Look again at the log, at `crossing` and at `may_prepare`."""
         self._changed.set()
+
+    def drop_helper(self) -> None:
+        """End the helper, whose replay must not decide a crossing."""
+        self._drops_helper = True
+        self.wake()
 
     def learn(self, deployment: Deployment | None) -> None:
         """Note a committed deployment."""
@@ -292,6 +298,8 @@ class Standby:
         while replay.next_code is None:
             if await self._take_own_turn():
                 return None
+            if self._drops_helper:
+                raise _Unproved("it runs in another environment here, and another node has a later snapshot")
             began = self._now
             if has_entries := bool(entries := self._queue.take_entries()):
                 await self._apply_up_to_own_turn(replay, entries)

@@ -83,6 +83,8 @@ class Switching:
         self.doubt = ""
         """Why the leader's replay may not cross without an operator, or ""."""
         self.accepts_doubt = False
+        self.is_outranked = False
+        """Whether the leader must give up its helper, so that a node without one can cross from a better snapshot."""
         self._deadline: Micros = 0
         self._is_handing_over = False
         self._transfers = Counter[NodeId]()
@@ -105,7 +107,7 @@ class Switching:
             reports: the recent reports, including the leader's own.
             introduced: the codes of the members that run the code in force, as far as they have told this leader.
         """
-        self.is_stuck, self.doubt = False, ""
+        self.is_stuck, self.is_outranked, self.doubt = False, False, ""
         if self._raft.role.transfer_target is not None:
             return
         if self.crossing is not None:
@@ -113,11 +115,13 @@ class Switching:
         elif deployment is None:
             codes = {node: report.code for node, report in reports.items() if report.code is not None}
             self.waits_for = self._name_code(None, codes, (), now)
+        elif not _runs(reports[self._state.node]):
+            self._lead_as_standby(deployment.code, reports, now)
         else:
             appended = self.switch_index
             wait = self._record_hosts(deployment.code, reports, introduced, now)
             if self.switch_index == appended:
-                self._begin_if_due(deployment, reports, now)
+                self._begin_if_due(deployment.code, reports, now)
                 self.waits_for = self.waits_for or wait
 
     def hand_over(self, successors: Sequence[NodeId], now: Micros) -> bool:
@@ -147,8 +151,6 @@ class Switching:
         self, in_force: Code, reports: Reports, introduced: Mapping[NodeId, Code], now: Micros
     ) -> str:
         """Record in the log how the hosts differ, if that has changed. Return what this waits for, if anything."""
-        if not _runs(reports[self._state.node]):
-            return ""
         standbys = {node: report for node, report in reports.items() if not _runs(report)}
         if (admitting := with_admitted_hosts(in_force, standbys)).per_host != in_force.per_host:
             self.append_switch(admitting, now)
@@ -183,58 +185,71 @@ class Switching:
 
     # -- crossings
 
-    def _begin_if_due(self, deployment: Deployment, reports: Reports, now: Micros) -> None:
-        state, quorum = self._state, self._state.membership.quorum
-        own = reports[state.node]
+    def _begin_if_due(self, in_force: Code, reports: Reports, now: Micros) -> None:
+        """Begin a crossing from the leader's own state, if a quorum is ready for other code."""
+        candidate = choose_code(in_force, reports, self._state.membership.quorum)
+        if (
+            candidate
+            and self._has_quorum(candidate)
+            and _is_wanted(candidate, reports)
+            and now >= self._retry_at
+        ):
+            self._begin(candidate, reports, now, is_orphaned=False)
+        else:
+            self.waits_for = self._describe_wait(in_force, candidate, reports, now)
+
+    def _lead_as_standby(self, in_force: Code, reports: Reports, now: Micros) -> None:
+        """Pass the leadership to a node with a better state, or else begin a crossing from a replay."""
+        membership = self._state.membership
+        own, quorum = reports[self._state.node], membership.quorum
         runners = [node for node in quorum.voters if node in reports and _runs(reports[node])]
         holders = [node for node in quorum.voters if node in reports and reports[node].has_state]
-        # A standby that leads has asked all peers, and needs their responses before it concludes anything.
+        # The leader has asked all peers, and needs their responses before it concludes anything.
         awaited = [peer.id for peer in self._raft.role.peers if not peer.silent and peer.id not in reports]
-        is_patient = own.stage is not Stage.RUNS and any(map(state.membership.may_vote, awaited))
+        is_patient = any(map(membership.may_vote, awaited))
         is_orphaned = not own.has_state and not holders and not is_patient
-        if is_orphaned:  # nothing is rehearsed, because there may be no state to rehearse on
-            reports = {
-                node: msgspec.structs.replace(report, stage=Stage.READY)
-                if report.stage is not Stage.FAILED
-                else report
-                for node, report in reports.items()
-            }
-        offers = reports if is_patient or is_orphaned else self._without_fetches(reports)
-        candidate = choose_code(deployment.code, offers, quorum)
-        is_served = own.stage is Stage.RUNS or bool(runners) or is_patient
-        has_quorum = candidate is not None and quorum.agrees({*candidate.voters, *self._leaving}.__contains__)
-        is_alone = not is_served and not has_quorum and self._may_serve_alone(deployment.code, offers)
-        if is_alone:
-            candidate = candidate_of(state.node, deployment.code, offers, quorum)
-        # A leader that stands by crosses with its helper's state, which it must be able to vouch for.
-        verdict = Verdict() if _runs(own) or not own.has_state else self._judge(reports)
-        self._needs_agreement = is_alone and bool(verdict.absent)
-        objects = (
-            verdict.successors
-            or verdict.objectors
-            or (verdict.absent and not self._may_agree(is_alone, holders))
+        offers = (
+            _unrehearsed(reports)
+            if is_orphaned
+            else reports
+            if is_patient
+            else self._without_fetches(reports)
         )
-        if (
-            candidate is not None
-            and (has_quorum or is_alone)
-            and (own.has_state or is_orphaned)
-            and any(offers[node].stage is Stage.READY for node in candidate.voters)
-            and (is_orphaned or _runs(own) or not own.code or not own.code.may_run(deployment.code))
-            and (now >= self._retry_at if _runs(own) else not (is_served or objects))
-        ):
-            self._begin(candidate, reports, now, is_orphaned=is_orphaned)
-            return
-        self.waits_for = self._describe_wait(deployment.code, candidate, reports, now)
-        if _runs(own):
-            return
+        candidate = choose_code(in_force, offers, quorum)
+        self.waits_for = self._describe_wait(in_force, candidate, offers if is_orphaned else reports, now)
+
+        verdict = self._judge(reports) if own.has_state else Verdict()
         if successors := runners or (verdict.successors if own.has_state else holders):
             self.hand_over(list(successors), now)
-        elif objects and not is_patient and (has_quorum or is_alone):
+            return
+        if is_patient:
+            return
+        objectors = [reports[node] for node in verdict.objectors]
+        if objectors and all(each.lacks_code and each.stage is not Stage.FAILED for each in objectors):
+            self.is_outranked = True
+            return
+
+        has_quorum = candidate is not None and self._has_quorum(candidate)
+        if is_alone := not has_quorum and self._may_serve_alone(in_force, offers):
+            candidate = candidate_of(self._state.node, in_force, offers, quorum)
+        # Equal replays can stand in for an absent node only if they come from different environments.
+        self._needs_agreement = bool(verdict.absent) and is_alone and quorum.agrees(holders.__contains__)
+        is_behind = own.has_state and own.code is not None and own.code.may_run(in_force)
+        if (
+            candidate is None
+            or not (has_quorum or is_alone)
+            or not _is_wanted(candidate, offers)
+            or is_behind
+        ):
+            self.is_stuck = not any(report.stage is Stage.PREPARING for report in offers.values())
+        elif objectors or (verdict.absent and not self._needs_agreement):
             self.is_stuck, self.doubt = True, self._describe_doubt(verdict)
             self.waits_for = self._describe_remedy(verdict)
         else:
-            is_preparing = any(report.stage is Stage.PREPARING for report in offers.values())
-            self.is_stuck = not is_patient and not is_preparing
+            self._begin(candidate, reports, now, is_orphaned=is_orphaned)
+
+    def _has_quorum(self, candidate: Candidate) -> bool:
+        return self._state.membership.quorum.agrees({*candidate.voters, *self._leaving}.__contains__)
 
     @property
     def _leaving(self) -> set[NodeId]:
@@ -279,10 +294,6 @@ class Switching:
             return False
         has_heard_enough = own.code.logic == in_force.logic or reports.keys() >= set(quorum.voters)
         return has_heard_enough and quorum.agrees(_with_logic_of(own.code, reports).__contains__)
-
-    def _may_agree(self, is_alone: bool, holders: Collection[NodeId]) -> bool:
-        """Return whether equal replays may stand in for an absent node: only those in different environments can."""
-        return is_alone and self._state.membership.quorum.agrees(holders.__contains__)
 
     def _without_fetches(self, reports: Reports) -> Reports:
         """If only helpers run the code in force, count the nodes without a state as outdated.
@@ -468,6 +479,19 @@ class Switching:
     def _names(self, nodes: Collection[NodeId]) -> str:
         members = map(self._state.membership.member, nodes)
         return ", ".join(sorted(member.name or f"{member.id:016x}" for member in members if member))
+
+
+def _is_wanted(candidate: Candidate, reports: Reports) -> bool:
+    """Return whether some voter asks for the switch. An outdated node only supports it."""
+    return any(reports[node].stage is Stage.READY for node in candidate.voters)
+
+
+def _unrehearsed(reports: Reports) -> Reports:
+    """Count every node as ready that has not failed, because there may be no state to rehearse on."""
+    return {
+        node: report if report.stage is Stage.FAILED else msgspec.structs.replace(report, stage=Stage.READY)
+        for node, report in reports.items()
+    }
 
 
 def _with_logic_of(code: Code, reports: Reports) -> set[NodeId]:

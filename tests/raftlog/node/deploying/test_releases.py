@@ -213,6 +213,21 @@ def test_replays_never_outrank_the_node_that_ran_the_commands(method, is_named, 
     scenario()
 
 
+@shop_test()
+async def test_a_snapshot_without_the_old_code_outranks_a_helper_that_has_not_verified_as_much(world):
+    canary, *others = leader_last(world)
+    world.machine = Edited
+    await deploy(canary, 2)
+    await place(world, 1)
+    await asyncio.gather(*(host.stop() for host in others))
+    for host in others:
+        host.codes.stored.clear()
+        await start(host, 2)
+    await wait_until_in_force(*world.hosts)
+    assert await totals(world) == {1: 1}
+    assert any("has a later snapshot" in line for line in world.log)
+
+
 @pytest.mark.parametrize("remedy", ["previous release", "accept"])
 @pytest.mark.parametrize("returns", [True, False])
 @shop_test()
@@ -459,6 +474,8 @@ def test_random_releases_and_kills_keep_every_acknowledged_result(seed):
                 *(stop(host, "kill" if kills and random.random() < 0.4 else "term") for host in hosts)
             )
             for host in hosts:
+                if not kills and random.random() < 0.3:
+                    host.codes.stored.clear()
                 world.machine, rate = releases[host] = release
                 await start(host, rate)
                 await asyncio.sleep(random.choice((0, 0, 3)))
