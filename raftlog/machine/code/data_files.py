@@ -86,6 +86,12 @@ class _Uses:
                     self._named.update(self._expressions.places(node, scope))
                 case ast.Call():
                     self._add_call(node, scope)
+                case ast.Dict(keys=keys, values=values):  # a handler in the configuration of `logging`
+                    for key, value in zip(keys, values, strict=True):
+                        if isinstance(key, ast.Constant) and key.value == "filename":
+                            self._written.update(
+                                place.path for place in self._expressions.places(value, scope)
+                            )
                 case _:
                     pass
 
@@ -144,7 +150,9 @@ class _Uses:
         ]
         read: list[Place] = []
         written: list[Place] = []
-        if name == "open":
+        if name == "open" and receiver and name_of(receiver[0]) == "shelve":
+            written = places(*call.args[:1], *paths)
+        elif name == "open":
             # The path is the receiver of `Path.open(mode)`, and the first argument of `gzip.open(path, mode)`.
             is_method = bool(receiver) and (places(*receiver) != [Place(ANY)] or not (call.args or paths))
             path, *rest = [*(receiver if is_method else []), *call.args, *paths, ast.Constant(None)]

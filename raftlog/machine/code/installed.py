@@ -78,7 +78,7 @@ class _Search:
                 # An installed module with a standard name is a backport, which comes and goes with Python.
                 if module == "__main__" or module in sys.stdlib_module_names or is_foreign(module):
                     break
-                if not (spec := locate(module, self._specs)):
+                if not (spec := locate(module, self._specs) or _find_editable(module)):
                     break
                 if spec.origin is not None:
                     self._add_module(module, spec)
@@ -125,6 +125,12 @@ class _Search:
         """The distributions that are upgraded with raftlog, node by node."""
         required = [each for name in REQUIRED_BY_RAFTLOG for each in _installed(name)]
         return {*REQUIRED_BY_RAFTLOG, *_with_requirements(required, _OLDEST_PYTHON)}
+
+
+def _find_editable(name: str) -> ModuleSpec | None:
+    """Find a part of a namespace package that setuptools has installed in editable mode, and that no path leads to."""
+    finders = (each for each in sys.meta_path if getattr(each, "__module__", "").startswith("__editable__"))
+    return next(filter(None, (each.find_spec(name, None) for each in finders)), None)
 
 
 def _with_requirements(

@@ -23,6 +23,8 @@ _MAX_STEPS = 1000
 """Limits the work for one expression."""
 _MAX_LENGTH = 1024
 _JOINING = {"Path", "PurePath", "PosixPath", "str", "fspath", "abspath", "realpath", "normpath", "as_file"}
+_LEAVES = {ast.Name, ast.Load, ast.Store, ast.arg}
+"""Half of all nodes, which say nothing by themselves."""
 
 _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -54,7 +56,7 @@ class PathExpressions:
 
     def __init__(self, sources: Sequence[Source]) -> None:
         self.nodes: list[tuple[ast.AST, Scope]] = []
-        """The calls, the operations and the constants."""
+        """The calls, the operations, the dicts, and the strings with a period."""
         self._assigned = defaultdict[tuple[_Owner, str], list[tuple[ast.expr, Scope]]](list)
         self._functions = defaultdict[str, list[Scope]](list)
         self._known: _Known = {}
@@ -81,7 +83,12 @@ class PathExpressions:
 
     def _collect(self, node: ast.AST, scope: Scope, in_class: str = "") -> None:
         match node:
-            case ast.Call() | ast.BinOp() | ast.Constant():
+            case ast.Constant(value=text):
+                self.nodes += [(node, scope)] if isinstance(text, str) and "." in text else []
+                return
+            case ast.Attribute():
+                pass
+            case ast.Call() | ast.BinOp() | ast.Dict():
                 self.nodes.append((node, scope))
             case ast.FunctionDef() | ast.AsyncFunctionDef():
                 positional = [*node.args.posonlyargs, *node.args.args]
@@ -111,8 +118,10 @@ class PathExpressions:
                 self._assigned[scope.source.name, alias].append((ast.Attribute(ast.Name(""), name), scope))
             case _:
                 pass
+        class_name = node.name if isinstance(node, ast.ClassDef) else ""
         for child in ast.iter_child_nodes(node):
-            self._collect(child, scope, node.name if isinstance(node, ast.ClassDef) else "")
+            if type(child) not in _LEAVES:
+                self._collect(child, scope, class_name)
 
     def _assign(self, target: ast.expr, value: ast.expr, scope: Scope) -> None:
         owners: list[_Owner] = []

@@ -2,8 +2,10 @@
 
 import compileall
 import importlib
+import sys
 import tomllib
 from collections.abc import Mapping
+from importlib.util import spec_from_file_location
 from itertools import count
 from pathlib import Path
 
@@ -114,6 +116,23 @@ def test_a_distribution_is_found_by_its_files_and_requirements(environment):
     assert dict(release("1").items() - release("2").items()).keys() == {"eu"}
 
 
+def test_an_editable_part_of_a_namespace_package_counts(environment, tmp_path, monkeypatch):
+    class Finder:
+        __module__ = "__editable___money_finder"
+
+        def find_spec(self, name, path, target=None):
+            file = tmp_path / "checkout" / "__init__.py"
+            return spec_from_file_location(name, file) if name == "corp.money" else None
+
+    def release(rate: str) -> Mapping[str, str]:
+        install(tmp_path / "checkout", {"__init__.py": "", "tax.py": rate})
+        return environment("import corp.money", {"site-packages/corp/other.py": ""})
+
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, Finder()])
+    assert release("1").keys() == {"corp.money"}
+    assert release("1") != release("2")
+
+
 def test_imports_and_bytecode_change_nothing(tmp_path):
     files = {
         "shop.py": MACHINE + "def later():\n    import money, corp.tax\n",
@@ -179,6 +198,8 @@ def test_a_file_counts_if_it_is_read_or_lies_in_the_package(environment, code, f
         ("DATABASES = {'NAME': HERE / 'db.sqlite3'}", "shop/db.sqlite3"),
         ("sqlite3.connect(HERE / 'orders.dat')", "shop/orders.dat"),
         ("logging.basicConfig(filename=HERE / 'out.txt')", "shop/out.txt"),
+        ("LOGGING = {'filename': HERE / 'out.txt'}", "shop/out.txt"),
+        ("shelve.open('cache')", "cache"),
         ("open('node.pid')", "node.pid"),
         ("open(name)\nopen(f'{name}.json')", "any.json"),
         ("async def handle():\n    open('inbox.txt')", "inbox.txt"),
