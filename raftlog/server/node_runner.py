@@ -237,7 +237,11 @@ class NodeRunner:
         while groups := list(check.pending):
             # The shards that are ready share a pair of processes. A shard without a leader does not delay them.
             states = await asyncio.gather(*(_has_caught_up(node, wal, group) for group in groups))
-            if not (ready := list(compress(groups, states))):
+            deployments = {
+                group: node.replica(group).deployer.deployment for group in groups if node.serves(group)
+            }
+            in_force = {group: each.code for group, each in deployments.items() if each is not None}
+            if not (ready := list(compress(groups, states))) or not check.may_finish(ready, in_force):
                 await asyncio.sleep(_RETRY_SECONDS)  # no event tells of a leader
                 continue
             decided = [

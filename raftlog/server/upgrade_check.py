@@ -3,22 +3,29 @@
 The check replays recorded commands through both classes before the node takes part in the cluster, and again for
 the entries that the node missed while it was down. For a sharded class it also compares where calls go. The node
 serves, and stores the class's sources, only after both checks. `NodeRunner` drives them; `raftlog.upgrade` compares.
+
+Once a log names its code, no data depends on the comparison, which then only asks for approval of a change. A member
+of a larger group may have missed a deployment, so it is rejected only after it has learned which code is in force.
 """
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
+from raftlog.core.deployment import RELEASE, Code
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import Versions
+from raftlog.machine.code.dependencies import environment_of
+from raftlog.machine.code.sources import code_of
 from raftlog.machine.key_routes import why_routes_differ
+from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.sharding import shard_rules, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
@@ -34,7 +41,8 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.storage import Wal
 from raftlog.storage.result_log import Header
-from raftlog.upgrade.source_store import SourceStore, remove_ended_code
+from raftlog.upgrade.code_era import CodeEra, has_sources_of, last_era
+from raftlog.upgrade.source_store import CodeUnusable, SourceStore, read_stored_class, remove_ended_code
 from raftlog.upgrade.stored_codes import ACCEPT_RESULTS
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.worker import NotImportable
@@ -248,6 +256,8 @@ class UpgradeCheck:
         self._storing = threading.Lock()
         self.names_code = False
         """Whether the group's log names its code. A changed class then replays nothing, and starts as a standby."""
+        self.era = CodeEra()
+        """The code in force, as far as the node knows. Read only for a changed class."""
 
     @property
     def _accepted(self) -> list[str]:
@@ -257,6 +267,17 @@ class UpgradeCheck:
     def compares_results(self) -> bool:
         """Whether a change of what commands do needs approval."""
         return not (self.names_code and ACCEPT_RESULTS in self._accepted)
+
+    @property
+    def is_before_in_force(self) -> bool:
+        """Whether the class that ran last on this node still runs the group's commands, as far as the node knows."""
+        code = self.era.code
+        if code is None or self.before is None or code.id == self.before.name:
+            return True
+        with suppress(CodeUnusable):
+            if offered := read_stored_class(self.before).offered:
+                return any(has_sources_of(each, code) for each in offered)
+        return True
 
     @property
     def is_accepted(self) -> bool:
@@ -343,6 +364,20 @@ class UpgradeCheck:
             self._skipped_checks.clear(_SOURCES, self.group)
 
 
+class _Objection(NamedTuple):
+    """A difference for which a changed class is rejected."""
+
+    check: UpgradeCheck
+    difference: str
+    name: str
+    remedy: str = ""
+    is_behavior: bool = False
+    moves_keys: bool = False
+
+    def error(self) -> CannotServe:
+        return self.check.rejection(self.difference, self.name, self.remedy, is_behavior=self.is_behavior)
+
+
 class MachineCheck:
     """The upgrade check of one state machine, on all of its groups that the node stores.
 
@@ -366,6 +401,8 @@ class MachineCheck:
         self._routing = routing
         self._shards = shards
         self.groups: list[UpgradeCheck] = []
+        self._objection: _Objection | None = None
+        """What the first check has found, while the node has yet to learn which code is in force."""
 
     @property
     def pending(self) -> list[GroupId]:
@@ -383,26 +420,88 @@ class MachineCheck:
         routing = [] if self._routing is None else [self._routing]
         for check in (changed or self.groups or routing)[:1]:
             check.announce()
+        await self._read_eras(wal, changed)
+        if self._is_deployed():
+            return
         # Prefer a replica's previous class, which has passed both checks and has put the keys where they are.
         rejecting = next((check for check in (*changed, *routing) if check.is_needed), None)
-        if rejecting is None:
+        compared = [check for check in changed if check.compares_results]
+        if rejecting is None or not (compared or routing):
             return
         self._start.compared_entries = 0
         try:
             async with self._comparison(rejecting) as session:
                 if session is None:
                     return
-                await self._compare_routes(session, wal, rejecting)
-                await self._compare_results(session, wal, changed)
-                for check in changed:
-                    await self._compare_group(session, wal, check)
-                    await self._check_alone(session, wal, check)
+                objection = await self._compare_routes(session, wal, rejecting)
+                if objection is None:
+                    await self._compare_results(session, wal, compared)
+                    objection = await self._compare_groups(session, wal, compared, may_check_alone=True)
         finally:
             self._start.compared_entries = None
+        if objection is not None and not self._may_have_missed_deployment(wal, objection.check):
+            raise objection.error()
+        if objection is not None:
+            self._objection = objection
+            objection.check.log(
+                "rejects the changed class, unless the other nodes have deployed it",
+                difference=objection.difference,
+            )
         for check in changed:
             # The only member of a group cannot have missed anything.
-            if len(_membership(wal, check.group).ids) > 1 and check.compares_results:
+            if len(_membership(wal, check.group).ids) > 1 and (
+                check.compares_results or objection is not None
+            ):
                 check.compared_to = wal.recovered(check.group).last
+
+    async def _read_eras(self, wal: Wal, checks: Sequence[UpgradeCheck]) -> None:
+        from raftlog.upgrade.recorded_commands import first_compared
+
+        for check in checks:
+            if not check.names_code or check.group not in wal.groups():
+                continue
+            if not check.compares_results and self._routing is None:
+                continue
+            recovered, snapshots = wal.recovered(check.group), wal.snapshots.all(check.group)
+            base = recovered.base.last.index
+            after_snapshot = max([base, *(snapshot.meta.last.index for snapshot in snapshots)]) + 1
+            first = min(first_compared(base, recovered.last), after_snapshot)
+            stretches = wal.stretches(check.group, first, recovered.last) if first <= recovered.last else ()
+            with suppress(UnusableFile, SnapshotRefused, OSError):  # the comparison reports that
+                check.era = await asyncio.to_thread(
+                    last_era, self._directory, check.group, snapshots, stretches
+                )
+
+    def _is_deployed(self) -> bool:
+        """Return whether a group has switched to the changed class, which an operator has thus approved."""
+        own = code_of(self._machine)
+        return any(
+            (code.id == own.id and code.spec == own.spec)
+            or (has_sources_of(own, code) and not check.is_before_in_force)
+            for check in self.groups
+            if (code := check.era.code) is not None
+        )
+
+    def _may_have_missed_deployment(self, wal: Wal, check: UpgradeCheck) -> bool:
+        """Return whether the changed class starts as a standby among other nodes, which may have deployed it."""
+        code = check.era.code
+        is_standby = code is not None and not has_sources_of(code_of(self._machine), code)
+        return is_standby and len(_membership(wal, check.group).ids) > 1
+
+    def _why_incomparable(self, check: UpgradeCheck) -> str:
+        """Return why the stored class would not show what the group's commands do, or ""."""
+        if not check.is_before_in_force:
+            return "other code has been deployed since that class ran here"
+        if (code := check.era.code) is None:
+            return ""
+        ignored = {RELEASE, *code.per_host}
+        before = {name: value for name, value in code.environment or () if name not in ignored}
+        now = {name: value for name, value in environment_of(self._machine).items() if name in before}
+        return (
+            ""
+            if before == now
+            else f"that class would run in another environment. {describe_changes(before, now)}"
+        )
 
     async def check_recorded_routes(self, wal: Wal) -> None:
         """Check that an unchanged class keeps its recorded commands in their shards, if a library or file has changed.
@@ -467,6 +566,16 @@ class MachineCheck:
                 "have changed. Check your data, then run `raftlog accept`",
             )
 
+    def may_finish(self, groups: Sequence[GroupId], in_force: Mapping[GroupId, Code]) -> bool:
+        """Note the code of each group, and return whether the check of some `pending` groups can end now.
+
+        A rejection waits for all groups, because any of them may have deployed the class.
+        """
+        for check in self.groups:
+            if check.group in in_force:
+                check.era = check.era._replace(code=in_force[check.group])
+        return self._objection is None or len(groups) == len(self.pending) or self._is_deployed()
+
     async def compare_received(
         self, wal: Wal, groups: Sequence[GroupId], decided: Collection[GroupId] = ()
     ) -> None:
@@ -478,16 +587,24 @@ class MachineCheck:
             CannotServe: the classes behave differently. The next start repeats the check.
         """
         checks = [check for check in self.groups if check.group in groups]
-        if compared := [check for check in checks if check.group not in decided]:
-            async with self._comparison(compared[0]) as session:
-                if session is not None:
-                    await self._compare_missed(session, wal, compared)
+        compared = [check for check in checks if check.group not in decided]
+        objection, self._objection = self._objection, None
+        if compared and not self._is_deployed():
+            if objection is not None and not (objection.moves_keys or objection.check.is_before_in_force):
+                objection = None
+            if objection is None:
+                async with self._comparison(compared[0]) as session:
+                    objection = session and await self._compare_missed(session, wal, compared)
+            if objection is not None:
+                raise objection.error()
         for check in checks:
             check.compared_to = None
             if check.group in wal.groups():
                 await asyncio.to_thread(check.store_sources)
 
-    async def _compare_missed(self, session: "_Session", wal: Wal, checks: Sequence[UpgradeCheck]) -> None:
+    async def _compare_missed(
+        self, session: "_Session", wal: Wal, checks: Sequence[UpgradeCheck]
+    ) -> _Objection | None:
         def stored() -> list[object]:
             groups = (check.group for check in self.groups if check.group in wal.groups())
             return [(wal.recovered(group).base.last, wal.snapshots.newest(group)) for group in groups]
@@ -496,11 +613,15 @@ class MachineCheck:
             session.skipped.clear()
             before = stored()
             if missed := [check for check in checks if await self._has_missed(session, wal, check)]:
-                await self._compare_routes(session, wal, missed[0])
-                for check in missed:
-                    await self._compare_group(session, wal, check)
+                await self._read_eras(wal, [check for check in missed if check.is_before_in_force])
+                if objection := await self._compare_routes(session, wal, missed[0]):
+                    return objection
+                compared = [check for check in missed if check.compares_results]
+                if objection := await self._compare_groups(session, wal, compared):
+                    return objection
             if not session.skipped or stored() == before:
-                return
+                break
+        return None
 
     async def _has_missed(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> bool:
         """Return whether a group has received commands or a snapshot since the first check."""
@@ -511,10 +632,12 @@ class MachineCheck:
         history = self._history(wal, check.group, check.compared_to or 0)
         return bool(await session.run(check, _CLASS, session.comparison.has_commands, history))
 
-    async def _compare_routes(self, session: "_Session", wal: Wal, rejecting: UpgradeCheck) -> None:
+    async def _compare_routes(
+        self, session: "_Session", wal: Wal, rejecting: UpgradeCheck
+    ) -> _Objection | None:
         """Check that the new class finds the keys of all shards where the old class of `rejecting` has put them."""
         if self._routing is None:
-            return
+            return None
         stored = [check.group for check in self.groups if check.group in wal.groups()]
         max_entries = max(_SHORT_CHECK_ENTRIES, _ROUTED_ENTRIES // max(len(stored), 1))
         histories = [self._history(wal, group, 0, max_entries) for group in stored]
@@ -527,7 +650,8 @@ class MachineCheck:
             self._shards,
         )
         if moved and not wal.listed.was_removed(self._routing.group):
-            raise rejecting.rejection(moved, self._routing.name)
+            return _Objection(rejecting, moved, self._routing.name, moves_keys=True)
+        return None
 
     async def _compare_results(self, session: "_Session", wal: Wal, changed: Sequence[UpgradeCheck]) -> None:
         """Check that nothing but the class has changed: the old class must still give the acknowledged results."""
@@ -543,54 +667,70 @@ class MachineCheck:
                 problem = f"{REPLAY_DIFFERS_TEXT}, even with the class as it was"
                 raise check.rejection(f"{problem}: {text}. {changes}", check.name, "undo that change")
 
-    async def _compare_group(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> None:
+    async def _compare_groups(
+        self, session: "_Session", wal: Wal, checks: Sequence[UpgradeCheck], *, may_check_alone: bool = False
+    ) -> _Objection | None:
+        for check in checks:
+            if reason := self._why_incomparable(check):
+                check.log(f"{_NOT_COMPARED}: {reason}")
+                continue
+            if objection := await self._compare_group(session, wal, check):
+                return objection
+            if may_check_alone and (objection := await self._check_alone(session, wal, check)):
+                return objection
+        return None
+
+    async def _compare_group(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> _Objection | None:
         if check.group not in wal.groups():
-            return
+            return None
         max_entries = _SHORT_CHECK_ENTRIES if session.comparison.is_late else None
-        history = self._history(wal, check.group, check.compared_to or 0, max_entries)
+        history = self._history(wal, check.group, check.compared_to or 0, max_entries, check.era.since)
         if self._start.compared_entries is not None and history.stretches:
             self._start.compared_entries += wal.recovered(check.group).last - history.stretches[0].first + 1
-        outcome = await session.run(
-            check, _CLASS, session.comparison.compare, check.before, history, check.compares_results
-        )
+        outcome = await session.run(check, _CLASS, session.comparison.compare, check.before, history)
         if outcome is None or check.group not in wal.groups():
-            return
+            return None
         if outcome.difference:
-            raise check.rejection(outcome.difference, check.name, is_behavior=outcome.is_behavior)
+            return _Objection(check, outcome.difference, check.name, is_behavior=outcome.is_behavior)
         check.log("the changed class behaves like the previous class", commands=outcome.commands)
+        return None
 
-    async def _check_alone(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> None:
+    async def _check_alone(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> _Objection | None:
         """If the old class cannot run, check the new class against the snapshot and the recorded results."""
         from raftlog.upgrade.process_comparison import ClassUnusable
 
         if not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
-            return
-        history = self._history(wal, check.group, 0)
+            return None
+        history = self._history(wal, check.group, 0, since=check.era.since)
         recorded = _recorded_results(wal, check, self._seconds / len(self.groups))
         if loss := await session.run(
             check, _CLASS, session.comparison.find_loss, check.before, history, recorded
         ):
             difference = f"{loss} ({_NOT_COMPARED}: {reason})"
-            raise check.rejection(
-                difference, check.name, "start it with the class as it was, or correct the new one"
-            )
+            remedy = "start it with the class as it was, or correct the new one"
+            return _Objection(check, difference, check.name, remedy)
+        return None
 
     def _history(
-        self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None
+        self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None, since: Index = 0
     ) -> "GroupHistory":
-        """Locate a group's snapshot, and its newest entries after the index `after`."""
+        """Locate a group's newest entries after the index `after`, and its snapshots. Both begin at `since`."""
         from raftlog.upgrade.process_comparison import GroupHistory
         from raftlog.upgrade.recorded_commands import MAX_COMMANDS, first_compared
 
         recovered = wal.recovered(group)
-        after = max(after, recovered.base.last.index)
+        snapshots = [each for each in wal.snapshots.all(group) if each.meta.last.index >= since]
+        snapshots.sort(key=lambda each: each.meta.last.index)
+        after = max(after, since, recovered.base.last.index)
         first = first_compared(after, recovered.last, min(max_entries or MAX_COMMANDS, MAX_COMMANDS))
         return GroupHistory(
             group,
-            snapshot=wal.snapshots.newest(group),
+            snapshot=snapshots[-1] if snapshots else None,
             stretches=wal.stretches(group, first, recovered.last) if first <= recovered.last else (),
             in_force=_membership(wal, group),
             shard=0 if self._routing is None else group - self._routing.group,
+            older=tuple(snapshots[:-1]),
+            lacks_state=since > 0 and not snapshots,
         )
 
     @asynccontextmanager

@@ -8,6 +8,7 @@
 - `schema`, `report`: describe what a class declares, and explain a difference to its author.
 - `moved_keys`: finds a call that the new version of a sharded class sends to another shard.
 - `process_comparison`: the comparison for a starting node, with each version in its own process.
+- `code_era`: finds the snapshots and commands of the previous class.
 - `recorded_results`: checks that the old class still gives the acknowledged results.
 - `source_store`, `recorded_commands`: load the previous class and the commands from the data directory.
 

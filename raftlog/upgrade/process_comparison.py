@@ -94,6 +94,10 @@ class GroupHistory(msgspec.Struct, frozen=True):
     """The locations of the entries from `first_compared` on."""
     in_force: Membership
     shard: int = 0
+    older: tuple[Manifest, ...] = ()
+    """The snapshots before `snapshot`, oldest first."""
+    lacks_state: bool = False
+    """Whether the group's state stems from earlier code, and the previous class has written no snapshot of it."""
 
 
 class ProcessComparison:
@@ -118,7 +122,7 @@ class ProcessComparison:
         """Whether there is time only for a short check of each remaining group."""
         self._is_stopped = False
 
-    def compare(self, before: Path, history: GroupHistory, results_matter: bool = True) -> CheckOutcome:
+    def compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
         """Replay a group's commands through the class stored in the folder `before` and through the current class.
 
         Raises:
@@ -126,7 +130,9 @@ class ProcessComparison:
                 early.
         """
         try:
-            return self._compare(before, history, results_matter)
+            return self._compare(before, history)
+        except SnapshotRefused as error:
+            raise LaterSnapshot(str(error)) from error
         except _FAILURES as error:
             if self._compared is not None:
                 if self.is_late or self._is_stopped:  # there was no time for more
@@ -134,8 +140,6 @@ class ProcessComparison:
                 raise NotCompared(
                     f"the comparison failed after {self._compared} commands: {error}"
                 ) from error
-            if isinstance(error, SnapshotRefused):
-                raise LaterSnapshot(str(error)) from error
             if isinstance(error, CodeUnusable | WorkerEnded):
                 raise ClassUnusable(str(error)) from error
             raise NotCompared(str(error)) from error
@@ -274,22 +278,51 @@ class ProcessComparison:
         state = self._old.call(Call(_Version.state_after, commands))
         return "" if state is None else self._new.call(Call(_Version.find_loss, state))
 
-    def _compare(self, before: Path, history: GroupHistory, results_matter: bool) -> CheckOutcome:
-        if not results_matter:
-            return CheckOutcome(0, "")  # the standby finds every loss
+    def _compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
         max_bytes = _MAX_LATE_SNAPSHOT_BYTES if self.is_late else MAX_SNAPSHOT_BYTES
         is_too_large = history.snapshot is not None and history.snapshot.size > max_bytes
-        snapshot = None if is_too_large else history.snapshot
-        version = self._load(before, snapshot, history.in_force.versions)
-        commands = self._commands(history, version)
+        newest = None if is_too_large else history.snapshot
+        membership, *commands = self._commands(history, self._load(before, None, history.in_force.versions))
+        # Commands that the newest snapshot includes may fail if they run again, as a second `create` does. So they
+        # first run from a state that precedes them, where they also have the results that clients have seen.
+        starts: list[Manifest | None] = [None, *(each for each in history.older if each.size <= max_bytes)]
+        earlier = None
+        for start, following in zip(starts, [*starts[1:], newest], strict=True):
+            first, last = (0 if each is None else each.meta.last.index for each in (start, following))
+            if earlier is None and not self.is_late and any(first < each.index <= last for each in commands):
+                later = [membership, *(each for each in commands if each.index > first)]
+                earlier = self._compare_from(before, history, start, later, is_current=False)
+        if earlier is not None:  # only a difference in the stored data matters more
+            self._compared, commands = None, []
+        is_current = not history.lacks_state
+        outcome = self._compare_from(before, history, newest, [membership, *commands], is_current=is_current)
+        return outcome or earlier or CheckOutcome(self._compared or 0, "")
+
+    def _compare_from(
+        self,
+        before: Path,
+        history: GroupHistory,
+        snapshot: Manifest | None,
+        commands: list[RecordedCommand],
+        *,
+        is_current: bool,
+    ) -> CheckOutcome | None:
+        """Return the first difference from a snapshot, or from the initial state. `commands` begin with a membership.
+
+        Unless the state `is_current`, a difference in that state says nothing about the group's data, and is ignored.
+        """
+        self._load(before, snapshot, history.in_force.versions)
         membership, *rest = commands
         # Compare growing suffixes of the log, so that a check which runs out of time still has a verdict.
-        for sample in (*([membership, *rest[-count:]] for count in _SHORT_PASSES), commands):
+        samples = *([membership, *rest[-count:]] for count in _SHORT_PASSES), commands
+        for sample in samples:
             usable = without_failing(self._old, sample, from_snapshot=snapshot is not None)
             comparison = Comparison(self._old, self._new, usable, from_snapshot=snapshot is not None)
             finding = comparison.find()
+            if finding and not is_current and (finding.command is None or finding.command.membership):
+                return None
             # One approval covers both, so a lost value must not hide behind the difference that it causes.
-            if (finding is not None or self._compared is None) and (loss := self._find_loss(usable)):
+            if (finding or (is_current and sample is samples[0])) and (loss := self._find_loss(usable)):
                 # The commands may have run twice, so the snapshot alone has the truer values.
                 return CheckOutcome(comparison.count - 1, self._find_loss([membership]) or loss)
             if finding is not None:
@@ -298,13 +331,13 @@ class ProcessComparison:
                 )
                 if finding.kind == "unsteady":
                     raise NotCompared(text)
-                if finding.kind == "start" and is_too_large:
+                if finding.kind == "start" and snapshot is not history.snapshot:
                     raise NotCompared("its snapshot is too large to load, and its initial state has changed")
                 return CheckOutcome(comparison.count - 1, text, finding.is_behavior)
             self._compared = comparison.count - 1
             if self.is_late or len(sample) == len(commands):
                 break
-        return CheckOutcome(self._compared or 0, "")
+        return None
 
 
 class VersionSpec(msgspec.Struct, frozen=True):

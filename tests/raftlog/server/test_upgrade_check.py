@@ -124,9 +124,12 @@ async def test_a_change_of_what_is_stored_is_found_without_commands_after_the_sn
 
 
 @pytest.mark.medium
-async def test_accepting_all_results_accepts_no_rename(shop: Edit, tmp_path: Path) -> None:
+async def test_accepting_all_results_starts_no_comparison_and_accepts_no_rename(
+    shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     data = tmp_path / "n1"
     await sell(data, shop())
+    monkeypatch.delattr("raftlog.upgrade.process_comparison.ProcessComparison")
     renamed = shop(REWRITES["a renamed attribute"])
     async with Server(options(data, renamed.Shop, accept_code="results")) as server:
         await until(lambda: "Shop has turnover instead" in str(server.status()))
@@ -145,8 +148,9 @@ async def test_stray_files_in_every_folder_change_nothing(shop: Edit, tmp_path: 
     files = {*data.glob("*.snap"), *data.glob("*.part")}
     assert set(read_stored_sources(data, module.Shop, META_GROUP)[1]) == {"class.json", "changed_shop.py"}
     assert "Shop has turnover instead" in await refusal(data, shop(REWRITES["a renamed attribute"]))
+    async with member(data, shop().Shop):  # its stop replaces a snapshot
+        assert files <= set(data.iterdir())
     assert await sell(data, shop()) == 500
-    assert files <= set(data.iterdir())
 
 
 @pytest.mark.parametrize("is_earlier_release", [False, True])
@@ -226,9 +230,97 @@ async def test_what_a_node_missed_is_compared_once_it_has_it(shop: Edit, tmp_pat
                 await asyncio.Event().wait()
         assert ended.group_contains(CannotServe, match="returned 250, and now returns 0. Item.price is gone")
         assert "serving" not in events
-        assert "returned 250, and now returns 0" in await refusal(tmp_path / "c", changed), (
-            "it has not run here"
-        )
+        assert SourceStore(tmp_path / "c", changed.Shop).previous_class(), "it has not run here"
+
+
+SURCHARGE = {"+= item.price": "+= item.price + 5"}
+
+
+async def deploy(
+    stack: AsyncExitStack, directory: Path, ports: list[int], module: ModuleType
+) -> list[Server]:
+    """Start some nodes with a class whose results are approved, and wait until the class is in force."""
+    servers = await start_all(stack, directory, ports, machine=module.Shop, accept_code="results")
+    for server in servers:
+        store = SourceStore(server.folder, module.Shop)
+        await until(lambda store=store: store.previous_class() is None, 60)
+    return servers
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("deployed", ["its class", "a similar class", "nothing"])
+async def test_a_returning_node_is_rejected_only_if_its_old_class_is_in_force(
+    shop: Edit, tmp_path: Path, deployed: str
+) -> None:
+    ports, old = reserve_ports(3), shop()
+    async with AsyncExitStack() as stack:
+        servers = await start_all(stack, tmp_path, ports, machine=old.Shop)
+        async with servers[0].client() as client:
+            await client.call(old.Shop.sell, old.Item("tea", 250))
+        applied = max(server.node.status().applied for server in servers)
+        await until(lambda: servers[2].node.status().applied >= applied, 60)
+    edits = {"its class": SURCHARGE, "a similar class": {"+= item.price": "+= 5 + item.price"}, "nothing": {}}
+    async with AsyncExitStack() as stack:
+        await deploy(stack, tmp_path, ports[:2], shop(Change(edits[deployed])))
+        listen = Address("127.0.0.1", ports[2])
+        returning = Server(options(tmp_path / str(ports[2]), shop(Change(SURCHARGE)).Shop, listen=listen))
+        if deployed == "nothing":
+            with pytest.raises(ExceptionGroup) as ended:
+                async with returning, asyncio.timeout(60):
+                    await asyncio.Event().wait()
+            assert ended.group_contains(CannotServe, match="returned 250, and now returns 255")
+        else:
+            async with returning:
+                await until(lambda: why_not_ready(returning.status()) is None, 60, interval=0.2)
+
+
+async def starts(data: Path, module: ModuleType, **more: Any) -> list[str]:
+    """Run a node until its changed class is in force, and return what it has logged."""
+    events: list[str] = []
+    async with Server(options(data, module.Shop, **more), on_event=lambda text, fields: events.append(text)):
+        await until(lambda: SourceStore(data, module.Shop).previous_class() is None, 60)
+    return events
+
+
+@pytest.mark.slow
+async def test_commands_and_snapshots_of_earlier_code_are_not_compared(shop: Edit, tmp_path: Path) -> None:
+    def with_default(tax: int) -> ModuleType:
+        field = {"    price: int = 0": f"    price: int = 0\n    tax: int = {tax}"}
+        return shop(Change(field | {"+= item.price": "+= item.price + item.tax"}))
+
+    data = tmp_path / "n1"
+    await sell(data, shop())
+    await starts(data, with_default(7), accept_code="results")
+    assert "the changed class behaves like the previous class" in await starts(data, with_default(19))
+
+
+@pytest.mark.medium
+async def test_a_command_that_cannot_run_twice_is_compared_from_before_the_snapshot(
+    shop: Edit, tmp_path: Path
+) -> None:
+    def selling_once(surcharge: int) -> ModuleType:
+        once = f"assert not self.income; self.income = item.price + {surcharge}"
+        return shop(Change({"self.income += item.price": once}))
+
+    data, old = tmp_path / "n1", selling_once(0)
+    async with member(data, old.Shop) as server, Client([str(server.address)]) as client:
+        await client.call(old.Shop.sell, old.Item("tea", 250))
+        await snapshot(server)
+    assert "returned 250, and now returns 255" in await refusal(data, selling_once(5))
+
+
+@pytest.mark.slow
+async def test_old_sources_are_not_compared_on_another_data_file(shop: Edit, tmp_path: Path) -> None:
+    def with_fee(fee: str, unit: str) -> ModuleType:
+        (file := tmp_path / "fee.txt").write_text(fee)
+        reading = {"FEE = 2": f"with open({str(file)!r}) as file: FEE = round(float(file.read()) * {unit})"}
+        return shop(Change(reading | {"+= item.price": "+= item.price + FEE"}))
+
+    data = tmp_path / "n1"
+    assert await sell(data, with_fee("5", "1")) == 255
+    in_euros = with_fee("0.05", "100")
+    assert "would run in another environment" in str(await starts(data, in_euros))
+    assert await sell(data, in_euros) == 510
 
 
 async def start_all(stack: AsyncExitStack, directory: Path, ports: list[int], **more: Any) -> list[Server]:
@@ -365,33 +457,20 @@ async def has_migrated(server: Server) -> bool:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("with_snapshot", [False, True])
-async def test_a_migration_that_has_run_is_no_difference(
-    shop: Edit, tmp_path: Path, with_snapshot: bool
-) -> None:
+async def test_a_migration_that_has_run_is_no_difference(shop: Edit, tmp_path: Path) -> None:
     """The last node of an upgrade compares what it missed when the group has the new version already."""
     data, events, old = tmp_path / "n1", [], shop()
     async with member(data, old.Shop) as server, Client([str(server.address)]) as client:
         await client.call(old.Shop.deposit, "ann", 700)
     new = shop(ALLOWED["a migration"])
+    await asyncio.to_thread(check_upgrade, old.Shop, new.Shop, backup=data)
     async with member(data, new.Shop) as server:
         await until(partial(has_migrated, server), timeout=60, what="the migration has run")
-        if with_snapshot:
-            await snapshot(server)
     shutil.rmtree(data / "code" / SourceStore(data, new.Shop).name)
     async with Server(options(data, new.Shop), on_event=lambda text, fields: events.append((text, fields))):
         pass
     assert not [text for text, _ in events if "could not run" in text]
-    compared = [
-        fields["commands"]
-        for text, fields in events
-        if text == "the changed class behaves like the previous class"
-    ]
-    assert compared[:1] == ([] if with_snapshot else [1]), (
-        "the old class cannot restore a snapshot of the new"
-    )
-    if not with_snapshot:
-        await asyncio.to_thread(check_upgrade, old.Shop, new.Shop, backup=data)
+    assert not [text for text, _ in events if "behaves like" in text], "the class is in force"
 
 
 @pytest.mark.slow
