@@ -199,7 +199,7 @@ def test_a_new_pod_template_is_a_release(sandbox: Sandbox) -> None:
     pods = Pods(sandbox)
     pods.start(range(3))
     pods.raftlog("machine add visits:Visits")
-    assert pods.raftlog("call visit --machine visits") == '["raftlog-1a"]'
+    assert json.loads(pods.raftlog("call visit --machine visits")) == ["raftlog-1a"]
     pods.revision = "raftlog-2b"
     for number in (2, 1, 0):
         pods.delete(number)
