@@ -62,8 +62,8 @@ sim: $(STAMP) ## fixed seeds of faults on bare cores, and of combined features o
 	@$(if $(ARGS),,$(RUN) -m jepsen_like sim)
 	@$(RUN) -m jepsen_like sim --first-seed 1000000000 $(or $(ARGS),--tier node --seeds 10 --no-gates)
 
-rehearse: $(STAMP) ## one minute of the deployment guide's cluster under untidy traffic; needs nginx
-	@$(RUN) -m pytest -m accept tests/jepsen_like/cli/test_rehearse.py
+rehearse: $(STAMP) ## one minute of the deployment guide's cluster under untidy traffic, which needs nginx, and a few releases of an application
+	@$(RUN) -m pytest -m accept tests/jepsen_like/cli/test_rehearse.py tests/jepsen_like/cli/test_releases.py
 
 soak: $(STAMP) ## the simulator on both tiers until told to stop (ARGS="--workers 2"); REHEARSE=8h runs the production rehearsal instead
 	@$(RUN) -m jepsen_like $(if $(REHEARSE),rehearse --duration $(REHEARSE),soak) $(ARGS)
