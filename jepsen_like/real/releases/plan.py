@@ -39,7 +39,7 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     def packages_data(self) -> bool:
         """Whether the data file is in the wheel, and not in the working directory.
 
-        Old sources that run in a later environment lose a file of the first kind, and read the new file of the second.
+        Old sources that run in a later environment therefore find either a newer file or none.
         """
         return self.code % 2 == 0
 

@@ -27,8 +27,9 @@ _POLL_SECONDS = 0.2
 _POLLS_PER_STATUS = 5
 _LOG_POLL_SECONDS = 0.01
 _PREPARED = re.compile(rb"its new code can take over the state|event=serving")
-_GO_BACK = re.compile(r"start (.+?) with the previous release", re.IGNORECASE)
-_DROPPED = re.compile(r"the new code drops .*`raftlog accept`")
+_GO_BACK = re.compile(r"start ([\w, ]+) with the previous release")
+_DROPPED = re.compile(r"the new code drops .*`raftlog accept` ends this notice")
+_UNVERIFIED = re.compile(r"check your data.*`raftlog accept` ends this notice")
 
 
 class _GoBack(Exception):
@@ -65,6 +66,10 @@ class Rollout:
     @property
     def _node_hosts(self) -> list[NodeHost]:
         return [*self.hosts, *filter(None, [self._spare])]
+
+    @property
+    def _has_kills(self) -> bool:
+        return self._step is not None and bool(self._step.kills)
 
     @property
     def all_hosts(self) -> list[Host]:
@@ -165,8 +170,13 @@ class Rollout:
                 if reason := await self._why_not_ready(host):
                     return reason
             messages = [] if is_partial else await self._messages()
-            if messages and all(map(_DROPPED.search, messages)):
-                self._tally["acknowledged drops"] += 1
+            # Only a kill may leave a state unverified. The model checks the data, as that notice asks.
+            drops = list(filter(_DROPPED.search, messages))
+            doubts = list(filter(_UNVERIFIED.search, messages)) if self._has_kills else []
+            if messages and {*drops, *doubts} == set(messages):
+                self._tally.update(
+                    {"acknowledged drops": int(bool(drops)), "unverified states": int(bool(doubts))}
+                )
                 await self.raftlog("accept")
             return "; ".join(messages[:1])
 
@@ -192,10 +202,9 @@ class Rollout:
         named: set[str] = set()
         for message in await self._messages():
             if advice := _GO_BACK.search(message):
-                if self._step is None or not self._step.kills:
+                if not self._has_kills:
                     raise Violation(f"a release with clean stops needs a manual step: {message}")
-                # "It" is the node whose name the message begins with.
-                named.update(re.findall(r"\w+", re.sub(r"\bit\b", message.partition(":")[0], advice[1])))
+                named.update(re.findall(r"\w+", advice[1]))
         # The message lasts for a moment after a node has started with the previous release.
         if hosts := [host for host in self.hosts if host.name in named and host.release != self._previous]:
             raise _GoBack(hosts)
