@@ -37,7 +37,7 @@ from raftlog.machine.seal import Seal
 from raftlog.machine.sharding import shard_rules, why_not_shardable
 from raftlog.machine.split_risks import CLIENTS_NEED_KEYS
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.takeover import StateLost, Takeover
+from raftlog.machine.taking_over.takeover import NameReplaced, StateLost, Takeover
 from raftlog.node.splitting import steps
 from raftlog.node.splitting.driver import why_not_multiple
 from raftlog.storage.snapshots import Manifest, SnapshotId
@@ -271,8 +271,13 @@ def _divide(
     try:
         # The restored nodes check only the children, which this class has written.
         deployment = StreamReader(pieces).head().deployment
-        if deployment is not None and not parent.gate.may_run(deployment.code):
-            Takeover(parent, accepts_loss=False).restore(pieces)
+        if deployment is None or not parent.gate.may_run(deployment.code):
+            try:
+                Takeover(parent, accepts_loss=False).rehearse(pieces)
+            except StateLost as loss:
+                # A backup that names no code may be of this very class, which only a replaced name rules out.
+                if deployment is not None or isinstance(loss, NameReplaced):
+                    raise
         children = split.children_of(parent.group)
         with closing(Workspace(parent.class_versions.make, workspace.folder)) as trial:
             copy = trial.restore(parent.group, pieces)

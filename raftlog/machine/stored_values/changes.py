@@ -129,7 +129,7 @@ class ChangeFinder:
         if after.rows < before.rows and form.is_object:
             self._report(Change(Kind.REMOVED, f"the last fields of {form.place.path}"))
         elif after.rows < before.rows:
-            self._change(form.place, f"would keep only {after.rows:,} of {before.rows:,} items")
+            self._change(form.place, f"would keep only {after.rows:,} of its {before.rows:,} items")
         for position, item in enumerate(items if form.is_object else (), before.rows):
             self._check_lacking(form, stored, str(position), item)
 
@@ -154,7 +154,7 @@ class ChangeFinder:
             if was != now or self._has_hidden_defaults:
                 self.compare(values, rows, was, now)
         if after.rows < before.rows:
-            self._change(form.place, f"would keep only {after.rows:,} of {before.rows:,} keys")
+            self._change(form.place, f"would keep only {after.rows:,} of its {before.rows:,} keys")
 
     def _check_lacking(self, form: Form, stored: StoredPlace, step: str, value: Data | None) -> None:
         """Check what a field gets that the stored object lacks."""
