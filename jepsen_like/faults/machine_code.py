@@ -23,16 +23,22 @@ class ChangeClass(Fault, frozen=True, kw_only=True):
 
 
 class Deploy(Fault, frozen=True, kw_only=True):
-    """An operator restarts the nodes with an edit that changes results, `gap` apart, until the edit is in force."""
+    """An operator restarts the nodes with a new release, `gap` apart, until that release is in force."""
 
     gap: Micros
     down: Micros
+    edits: bool = True
+    """Whether the release has an edit of the classes."""
+    library: str = ""
+    """The release's version of `jepsen_like.sim.machines.library`, if that changes."""
+    stops_cleanly: bool = False
+    """Whether the nodes are stopped gracefully instead of being killed."""
     goes_back: bool = False
-    """Whether the operator then deploys the code from before."""
+    """Whether the operator then deploys the previous release."""
     helper_latency: Micros = 0
     """The time that a helper takes to start, and for each batch of entries."""
     nodes: tuple[str, ...] = ()
-    """The nodes that cannot run the old code, until they ask for it."""
+    """The nodes that cannot run the old code in a helper."""
     accepts: bool = False
     """Whether the next version comes first, which changes no result. Nodes that ask then get `raftlog accept`."""
     power_fails: SwitchStep | None = None
@@ -42,7 +48,9 @@ class Deploy(Fault, frozen=True, kw_only=True):
     @property
     def text(self) -> str:
         lacking = ", and no old code on {nodes}" if self.nodes else ""
-        return f"an edit is deployed, with restarts of {{down:span}}{lacking}"
+        changes = ["an edit"] * self.edits + ["library {library}"] * bool(self.library)
+        restarts = "clean restarts" if self.stops_cleanly else "restarts"
+        return f"{' with '.join(changes)} is deployed, with {restarts} of {{down:span}}{lacking}"
 
 
 class FailAlone(Fault, frozen=True, kw_only=True):

@@ -4,6 +4,7 @@
 - `sql`, `topics`: a SQL database and topics.
 - `journals`: the state machine that is split.
 - `combined`: the classes of plans that combine features.
+- `library`: the library that those classes use, and that deployments change.
 - `shelves`, `shelf_model`, `table_journals`: a class with tables, its model, and the journals that include it.
 - `registry`: the classes, by the name that a plan uses.
 """

@@ -4,6 +4,7 @@ import asyncio
 from typing import ClassVar
 
 from jepsen_like.sim.machines.journals import Journals
+from jepsen_like.sim.machines.library import with_surcharge
 from jepsen_like.sim.machines.topics import Records
 from raftlog import Context, Delivery, Event, command, handler, query
 from raftlog.machine.division import Owns
@@ -36,8 +37,8 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
     def charge(self, key: str) -> tuple[int, int]:
         """Add a fee to a key, and return its position and amount."""
         fees = self.fees.setdefault(key, [])
-        fees.append(self.fee)
-        return len(fees) - 1, self.fee
+        fees.append(with_surcharge(self.fee))
+        return len(fees) - 1, fees[-1]
 
     @query(shard_by="key")
     def read_fees(self, key: str) -> list[int]:
@@ -57,7 +58,7 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
         self.fees = {key: fees for key, fees in self.fees.items() if owns(key)}
 
     def _append(self, context: Context, key: str, value: str) -> int:
-        self.fees.setdefault(key, []).append(self.fee)
+        self.fees.setdefault(key, []).append(with_surcharge(self.fee))
         if key.startswith(HANDLED):
             context.emit(ReceiptDue(key, value), key=key)
         return super()._append(context, key, value)

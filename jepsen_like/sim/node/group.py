@@ -78,6 +78,7 @@ class SimGroup:
         self.checker.log.inherit(parent.checker.log, seal)
         self.machines.used |= parent.machines.used
         self.machines.edited = parent.machines.edited
+        self.machines.is_unverified = parent.machines.is_unverified
 
     @property
     def membership(self) -> Membership:
@@ -109,7 +110,14 @@ class SimGroup:
     def new_applier(self) -> Applier:
         """Return a fresh applier for replaying `committed_log`."""
         first = self.machines.class_for(codes[0]) if (codes := self.named_codes()) else self.machines.latest
-        applier = Replay(first, self.machines.class_for, self.id, self.first_versions, self.skipped)
+        applier = Replay(
+            first,
+            self.machines.class_for,
+            self.machines.stand_ins,
+            self.id,
+            self.first_versions,
+            self.skipped,
+        )
         if self.parent is not None:
             applier.restore(self.parent._first_states_of_children[self.id])
         return applier
@@ -171,6 +179,13 @@ class MachineClasses:
         """The first node that has run each entry's commands, its code, and whether the log had named that."""
         self.edited = False
         """Whether results may differ, because different code of one version has run before the log named any."""
+        self.served_to: Index = 0
+        """The last entry that some node's own class has applied, and whose outcome a client may have seen."""
+        self.stand_ins: dict[Index, Code] = {}
+        """The entries whose outcome may come from other code than the log names, and that code."""
+        self._stored_replays: dict[str, dict[Index, Code]] = {}
+        self.is_unverified = False
+        """Whether a node has shown the notice `state_unverified`."""
 
     def add(self, make: Callable[[], StateMachine]) -> int:
         """Append a class, and return its index."""
@@ -215,9 +230,24 @@ class MachineClasses:
             raise Violation(
                 "U3", f"{node} runs entry {entry.index} with {code}, {first} did with {first_code}"
             )
+        if was_named and is_named and first_code.environment is None:
+            self._runs[entry.index] = node, code, is_named  # an inexact helper was first
         if not is_named:
             used = {self.class_at(index) for index in self.used}
             self.edited |= len({kind.version for kind in used}) < len(used)
+
+    def record_stand_in(self, node: str, code: Code, replayed: range) -> None:
+        """Record that a standby has stored a replay with other code than the log names.
+
+        That code decides only the outcomes that no node has served. For all others, the replay must give the same.
+        """
+        self._stored_replays[node] = dict.fromkeys(replayed, code)
+        self.stand_ins.update({index: code for index in replayed if index > self.served_to})
+
+    def excuse_stand_in(self, node: str) -> None:
+        """Let a node's last stored replay decide all its outcomes, because the node has told the operator so."""
+        self.stand_ins.update(self._stored_replays.get(node, {}))
+        self.is_unverified = True
 
     @property
     def latest(self) -> Callable[[], StateMachine]:

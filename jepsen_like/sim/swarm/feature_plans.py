@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from jepsen_like import faults
 from jepsen_like.faults import LEADER, AnyFault
+from jepsen_like.sim.machines.library import DEARER_VERSION, HARMLESS_VERSION
 from jepsen_like.sim.plan import Archiving, Plan
 from jepsen_like.sim.swarm.archives import UNLIMITED_LOG
 from jepsen_like.sim.swarm.random_choices import SECOND, one_node, some_nodes
@@ -65,7 +66,7 @@ def change_class(plan: Plan, random: Random) -> Plan:
 
 
 def deploy(plan: Plan, random: Random) -> Plan:
-    """Deploy an edit. Some plans restart all nodes at once, and in some plans no node can run the old code."""
+    """Deploy an edit, a library, or both. Some plans restart all nodes at once, or have no usable old code."""
     deployment = faults.Deploy(
         at=busy_time(random) - SECOND,  # leaves time for a second switch
         gap=random.choice((0, 20_000, 300_000)),
@@ -77,7 +78,15 @@ def deploy(plan: Plan, random: Random) -> Plan:
         victims=random.choice(("node", "others", "all")),
     )
     accepts = len(deployment.nodes) == len(plan.names) and random.random() < 0.6
-    return with_faults(plan, replace(deployment, accepts=accepts))
+    # The reader of an archive has one library for all entries.
+    version = HARMLESS_VERSION if plan.has_feature("archives") else DEARER_VERSION
+    edits, library = random.choice(((True, ""), (True, version), (False, version)))
+    return with_faults(
+        plan,
+        replace(
+            deployment, accepts=accepts, edits=edits, library=library, stops_cleanly=random.random() < 0.5
+        ),
+    )
 
 
 def change_members(plan: Plan, random: Random) -> Plan:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 
 from jepsen_like.faults import Skipped
+from jepsen_like.sim.machines.library import FIRST_VERSION
 from jepsen_like.sim.node.hosts.codes import DeclaredCodes
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.ports import new_scratch_folder
@@ -43,7 +44,8 @@ class Clone:
         members = world.members(world.hosts)
         is_plain = not (world.moves or world.skipped or world.needed_release)
         if not (members and is_plain) or any(
-            host.integrity.damaged or host.class_index or not host.node for host in members
+            host.integrity.damaged or host.class_index or host.library != FIRST_VERSION or not host.node
+            for host in members
         ):
             raise Skipped("the cluster is in the middle of an operator's work")
         if any(_is_removing_member(node.core.state) for host in members if (node := host.node)):

@@ -46,5 +46,10 @@ class Charges(FeatureWorkload):
     async def _check(self, caller: Caller, key: str) -> None:
         acknowledged = dict(self._fees.get(key, {}))
         found = dict(enumerate(await caller.call(BilledJournals.read_fees, key)))
-        if not acknowledged.items() <= found.items():
+        world = caller.world
+        # A power failure may lose a node's last records of results. The node must then say that it cannot verify them.
+        is_excused = any(group.machines.is_unverified for group in world.groups.values()) and any(
+            host.has_lost_power for host in world.hosts
+        )
+        if not (acknowledged.keys() <= found.keys() if is_excused else acknowledged.items() <= found.items()):
             raise Violation("F5", f"{key} was charged {acknowledged}, and now has the fees {found}")

@@ -4,7 +4,10 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec.structs import replace
+
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
+from jepsen_like.sim.machines.library import FIRST_VERSION, with_library
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.verdict import Violation
@@ -22,13 +25,16 @@ from raftlog.testing.offload import InlineOffload
 class DeclaredCodes(SimCodes):
     """The codes of a node of a restored or cloned cluster, which has had every class."""
 
-    def __init__(self, context: NodeTierContext) -> None:
+    def __init__(self, context: NodeTierContext, library: str = FIRST_VERSION) -> None:
         super().__init__()
         self._context = context
+        self._library = library
 
     def code_of(self, make: Callable[[], StateMachine]) -> Code:
         machines = (group.machines for group in self._context.groups.values())
-        return next(each.code_of(make) for each in machines if make in each.classes)
+        return with_library(
+            next(each.code_of(make) for each in machines if make in each.classes), self._library
+        )
 
     async def open(self, setup: Setup) -> Helper:
         return LocalHelper(self._class_for(setup), setup, InlineOffload())
@@ -42,44 +48,53 @@ class HostCodes(DeclaredCodes):
     """The codes of a node under faults, which can run only the classes that its disk has seen."""
 
     def __init__(self, host: Hardware, offload: Offload) -> None:
-        super().__init__(host.context)
+        super().__init__(host.context, host.library)
         self._host = host
         self._offload = offload
 
     def code_of(self, make: Callable[[], StateMachine]) -> Code:
-        self._host.stored_codes.add(code := super().code_of(make))
+        code = super().code_of(make)
+        self._host.stored_codes.add(replace(code, environment=None))
         return code
 
     async def open(self, setup: Setup) -> Helper:
         context, code = self._context, setup.code
-        if code is None or code not in self._host.stored_codes or not self._host.has_old_code:
+        is_stored = code is not None and any(each.may_run(code) for each in self._host.stored_codes)
+        if code is None or not is_stored or not self._host.has_old_code:
             context.trace.count("event/old-code-missing")
             raise OldCodeUnusable(f"this node has no sources of {code}")
         context.trace.count("event/helper-started")
-        report = partial(report_run, context, setup.group, self._host.name, code)
+        report = partial(report_run, context, setup.group, self._host.name)
         await _delay_helper(self._host)
-        return _ObservedHelper(self._class_for(setup), setup, self._offload, self._host, report)
+        make = self._class_for(setup)
+        own = with_library(context.groups[setup.group].machines.code_of(make), self._library)
+        return _ObservedHelper(make, own, setup, self._offload, self._host, report)
 
 
 class _ObservedHelper(LocalHelper):
     def __init__(
         self,
         make: Callable[[], StateMachine],
+        code: Code,
         setup: Setup,
         offload: Offload,
         host: Hardware,
-        report: Callable[[Entry, bool], None],
+        report: Callable[[Code, Entry, bool], None],
     ) -> None:
         super().__init__(make, setup, offload)
+        self.code = code
         self._host = host
         self._report = report
+        # U3 covers only the logic of an inexact helper. `MachineClasses.record_stand_in` limits the use of its state.
+        is_exact = setup.code is not None and code.may_run(setup.code)
+        self._claimed = code if is_exact else replace(code, environment=None)
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
         LOCAL_ERRORS.set([])  # injected errors are meant for the node's own class
         await _delay_helper(self._host)
         progress = await super().apply(entries, digested)
         for entry in entries[: len(progress.replayed)]:
-            self._report(entry, progress.deployment is not None)
+            self._report(self._claimed, entry, progress.deployment is not None)
         return progress
 
 

@@ -6,6 +6,7 @@
 from collections.abc import Callable, Collection
 from random import Random
 
+from jepsen_like.sim.machines.library import FIRST_VERSION
 from jepsen_like.sim.node.context import NodeTierContext, client_address
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
@@ -61,10 +62,12 @@ class Hardware:
         """The skipped commands that were written to the host's directory."""
         self.class_index = 0
         """The index of the state machine class that the next process runs."""
+        self.library = FIRST_VERSION
+        """The version of the classes' library. It changes only while the host has no process."""
         self.stored_codes: set[Code] = set()
         """The codes whose sources the host's disk has, because a node was started with them."""
         self.has_old_code = True
-        """False while those sources cannot run, as after the upgrade of a library."""
+        """False while those sources cannot run, as after the removal of a library."""
         self.helper_latency: Micros = 0
         self.commands = CommandLatency(
             context.random_for(f"commands of {name}"), lambda: context.effects.count("slow-commands")

@@ -7,6 +7,7 @@ from functools import partial
 from typing import NamedTuple
 
 from jepsen_like.sim.machines.kv_v1 import DIVISION_ERRORS, LOCAL_ERRORS
+from jepsen_like.sim.machines.library import LIBRARY
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity
 from jepsen_like.sim.node.disks.snapshot_states import SnapshotStates
@@ -69,6 +70,7 @@ class Host(Hardware):
         """The serial numbers of the hangs and pauses that keep the process from reading the network."""
         self.may_find_majority_wiped = False
         """Whether most voters have lost their disks at some time, so that an empty node may give up."""
+        self.has_lost_power = False
         self._boots = 0
         self._process: Process | None = None
         self._ending: asyncio.Task[None] | None = None
@@ -129,6 +131,7 @@ class Host(Hardware):
         context = self.context.loop.context_of(self.name)
         context.run(LOCAL_ERRORS.set, self.local_errors)
         context.run(DIVISION_ERRORS.set, self.division_errors)
+        context.run(LIBRARY.set, self.library)
         return context
 
     # -- ends
@@ -159,6 +162,7 @@ class Host(Hardware):
         """Cut the power: kill the process, and randomly keep or lose unsynced data."""
         self._end_process()
         self.drive.lose_power()
+        self.has_lost_power = True
         if not self.lost_reason:
             self.integrity.lost_power()
 

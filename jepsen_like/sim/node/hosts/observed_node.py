@@ -34,7 +34,9 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
+from raftlog.node.conditions import Notice
 from raftlog.node.log_writer import DurabilityListener, LogWriter
+from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
 _FORWARDS = {Forward: "forward", ForwardReply: "forward-answer"}
@@ -150,11 +152,38 @@ class ObservedNode(Node):
         self._on_open(group)
         deployer = self._replicas[group].deployer
         deployer.on_applied = partial(self._report_applied, self.applier_of(group), deployer.on_applied)  # type: ignore[method-assign]
+        state = self._replicas[group].state
+        schedule, replay = state.snapshot_schedule, state.replay
+        schedule.adopt = partial(self._report_stored_replay, group, schedule.adopt)  # type: ignore[method-assign]
+        replay.add_notice = partial(self._report_notice, group, replay.add_notice)  # type: ignore[method-assign]
+
+    def _report_stored_replay(
+        self, group: GroupId, adopt: Callable[[Manifest], None], manifest: Manifest
+    ) -> None:
+        standby = self._replicas[group].deployer.standby
+        if standby is not None and (replay := standby._replay) is not None and not self._silent:
+            if standby.crossing is not None and self.core_of(group).leads:
+                self._context.trace.count("event/crossing-led-by-standby")
+            if standby.why_no_state or not replay.is_exact:
+                replayed = range(self.core_of(group).state.snapshot.index + 1, replay.index + 1)
+                code = replay.helper.code or self.applier_of(group).gate.code
+                self._context.groups[group].machines.record_stand_in(self._name, code, replayed)
+        adopt(manifest)
+
+    def _report_notice(
+        self, group: GroupId, add_notice: Callable[[Notice, str], None], name: Notice, sentence: str
+    ) -> None:
+        if name is Notice.STATE_UNVERIFIED and not self._silent:
+            self._context.trace.count("event/state-unverified")
+            self._context.groups[group].machines.excuse_stand_in(self._name)
+        add_notice(name, sentence)
 
     def _report_applied(self, applier: Applier, on_applied: Callable[[Entry], None], entry: Entry) -> None:
         if not self._silent:
             is_named = applier.gate.deployment is not None
             report_run(self._context, applier.group, self._name, applier.gate.code, entry, is_named)
+            machines = self._context.groups[applier.group].machines
+            machines.served_to = max(machines.served_to, entry.index)
         on_applied(entry)
 
     async def close_group(self, group: GroupId) -> None:

@@ -166,7 +166,8 @@ class Process:
                 for group in node.groups():
                     node.replica(group).accept_replay()
 
-        self._context.call_later(ACCEPT_DELAY, accept)
+        if not self._context.plan.has_feature("deployments"):  # that operator accepts no changed result
+            self._context.call_later(ACCEPT_DELAY, accept)
 
     def _load_machine(self, listed: ListedGroup) -> Callable[[], StateMachine]:
         """Return the host's class for a group, or a newer class if the host's class has proved too old."""

@@ -1,14 +1,17 @@
-"""An operator who deploys an edit until it is in force, and the power failure that waits for a step of the switch."""
+"""An operator who deploys a release until it is in force, and the power failure that waits for a step of the switch."""
 
 import asyncio
+import re
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import NamedTuple
 
-from jepsen_like.faults import ChangeClass, Crash, Deploy, Skipped
+from jepsen_like.faults import Crash, Deploy, Skipped
+from jepsen_like.sim.machines.library import FIRST_VERSION, with_library
 from jepsen_like.sim.node.clients.journal_history import serving_groups
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host
-from jepsen_like.sim.node.nemesis.hosts import HostFaults
+from jepsen_like.sim.node.nemesis.hosts import HostFaults, stop_gracefully
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.deployment import Stage
@@ -20,9 +23,24 @@ _EDIT, _NEXT_VERSION = 1, 2
 _POLL: Micros = 50_000
 _STEP_POLL: Micros = 1_000
 _EDIT_SECONDS = 0.5
-"""How long an edit runs commands before the operator goes back."""
+"""How long a release runs commands before the operator goes back."""
 _PATIENCE: Micros = 30_000_000
 """How long a switch may take after the faults. That includes a crossing that times out, and its repetition."""
+_REMEDY = re.compile(r"(bring [^.]* back, or )?start (\S+) with the previous release")
+
+
+class _Release(NamedTuple):
+    """What the operator installs: the library, and the bits `mask` of the class's index."""
+
+    mask: int
+    bits: int
+    library: str
+
+    def class_index_on(self, host: Host) -> int:
+        return host.class_index & ~self.mask | self.bits
+
+    def is_on(self, host: Host) -> bool:
+        return (host.class_index, host.library) == (self.class_index_on(host), self.library)
 
 
 class DeployOperator:
@@ -37,7 +55,7 @@ class DeployOperator:
         if self._task is not None or not self._world.plan.is_combined:
             raise Skipped("only a combined plan can have a deployment, and only one")
         self._task = self._world.loop.create_task(self._deploy(fault))
-        return "of an edit"
+        return "of a release"
 
     async def finish(self) -> None:
         """Wait until the deployment has ended (U4)."""
@@ -59,50 +77,87 @@ class DeployOperator:
         if fault.power_fails:
             self._watch_steps(fault)
         if fault.accepts:
-            await self._roll_out(fault, _NEXT_VERSION)
-        await self._roll_out(fault, _EDIT)
+            version = _Release(_NEXT_VERSION, _NEXT_VERSION, FIRST_VERSION)
+            await self._roll_out(fault, version, version._replace(bits=0), accepts=True)
+        edit = _EDIT if fault.edits else 0
+        old, new = _Release(edit, 0, FIRST_VERSION), _Release(edit, edit, fault.library or FIRST_VERSION)
+        await self._roll_out(fault, new, old)
         world.trace.count("event/code-switched")
+        if fault.library:
+            world.trace.count("event/environment-switched")
         if fault.goes_back:
             await asyncio.sleep(_EDIT_SECONDS)
-            await self._roll_out(fault, _EDIT, is_set=False)
+            await self._roll_out(fault, old, new)
             world.trace.count("event/code-rolled-back")
 
-    async def _roll_out(self, fault: Deploy, bit: int, *, is_set: bool = True) -> None:
+    async def _roll_out(
+        self, fault: Deploy, release: _Release, previous: _Release, *, accepts: bool = False
+    ) -> None:
         """Restart the nodes until all groups have switched. An upgrade of the classes may undo some restarts."""
         world = self._world
-        order = world.random_for(f"deployment {is_set}").sample(world.hosts, len(world.hosts))
-        while not self._is_in_force(bit, is_set=is_set):
-            for host in order:
-                if bool(host.class_index & bit) != is_set:
-                    self._restart(host, host.class_index ^ bit, fault.down)
-                    await asyncio.sleep(fault.gap / 1e6)
-            # A node rejects a replay with the new code that it cannot verify, and asks for the old code.
+        order = world.random_for(f"deployment {release}").sample(world.hosts, len(world.hosts))
+        returned: set[Host] = set()
+        while not accepts and not self._is_protected(fault):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL / 1e6)
+        while not (all(map(release.is_on, order)) and self._is_in_force(release)):
+            async with asyncio.TaskGroup() as restarts:
+                for host in order:
+                    if not release.is_on(host) and (host not in returned or _is_ready(host)):
+                        is_clean = fault.stops_cleanly or host in returned
+                        restarts.create_task(self._install(host, release, fault.down, is_clean=is_clean))
+                        await asyncio.sleep(fault.gap / 1e6)
             for host, deployer in list(self._deployers()):
-                if deployer.stage is not Stage.FAILED or host.has_old_code:
-                    continue
-                if fault.accepts:
+                if deployer.standby is not None and deployer.standby.has_differed:
+                    world.trace.count("event/inexact-helper-differs")
+                if accepts and deployer.stage is Stage.FAILED:
                     world.trace.count("event/replay-accepted")
                     host.new_context().run(deployer.accept)
-                else:
-                    world.trace.count("event/old-code-returned")
-                    host.has_old_code = True
-                    host.kill()
-                    host.start()
+            if (named := self._named_host()) is not None and release.is_on(named) and not accepts:
+                world.trace.count("event/previous-release-returned")
+                returned.add(named)
+                await self._install(named, previous, fault.down, is_clean=True)
             await asyncio.sleep(_POLL / 1e6)
         for host in world.hosts:
             host.has_old_code = True
 
-    def _restart(self, host: Host, class_index: int, down: Micros) -> None:
-        with suppress(Skipped):
-            text = self._hosts.change_class(ChangeClass(at=0, node=host.name, down=down, to=class_index))
-            self._world.trace.note("net", "note", f"deploys: {text}")
+    def _is_protected(self, fault: Deploy) -> bool:
+        """Return whether all logs name what the release changes. Until then, the release would change the past."""
+        newest = [group.named_codes()[-1:] for group in self._world.live_groups]
+        unnamed = (code for codes in newest for code in codes if code.id and code.environment is None)
+        return all(newest) and not (fault.library and any(unnamed))
 
-    def _is_in_force(self, bit: int, *, is_set: bool) -> bool:
+    def _named_host(self) -> Host | None:
+        """Return the host that a message asks to start with the previous release, unless waiting helps too."""
+        remedies = (_REMEDY.search(deployer.problem) for _, deployer in self._deployers())
+        name = next((remedy[2] for remedy in remedies if remedy and not remedy[1]), None)
+        return next((host for host in self._world.hosts if host.node_name == name), None)
+
+    async def _install(self, host: Host, release: _Release, down: Micros, *, is_clean: bool) -> None:
+        world, was_running = self._world, host.is_running
+        if is_clean:
+            states = (
+                [] if (node := host.node) is None else [node.replica(group).state for group in node.groups()]
+            )
+            await stop_gracefully(host)
+            if any(state.evidence(0).is_complete for state in states):
+                world.trace.count("event/last-snapshot")
+        if host.is_running:
+            host.kill()
+        host.class_index, host.library = release.class_index_on(host), release.library
+        world.trace.note(
+            "net", "note", f"deploys: {host.name} to class {host.class_index}, library {host.library}"
+        )
+        if was_running:
+            world.call_later(down, host.start)
+
+    def _is_in_force(self, release: _Release) -> bool:
         def has_switched(group: SimGroup) -> bool:
             classes = group.machines.classes
-            wanted = [make for index, make in enumerate(classes) if bool(index & bit) == is_set] or classes
-            in_force = group.named_codes()[-1:]
-            return any(group.machines.code_of(make).may_run(code) for code in in_force for make in wanted)
+            wanted = [
+                make for index, make in enumerate(classes) if index & release.mask == release.bits
+            ] or classes
+            codes = [with_library(group.machines.code_of(make), release.library) for make in wanted]
+            return any(code.may_run(in_force) for in_force in group.named_codes()[-1:] for code in codes)
 
         return any(serving_groups(self._world)) and all(map(has_switched, self._world.live_groups))
 
@@ -125,6 +180,10 @@ class DeployOperator:
                 world.effects.count(f"power-fails-when-{fault.power_fails}")
         elif self._task is not None and not self._task.done():
             world.call_later(_STEP_POLL, lambda: self._watch_steps(fault))
+
+
+def _is_ready(host: Host) -> bool:
+    return host.node is not None and not host.node.why_not_ready()
 
 
 def _has_reached(deployer: Deployer, fault: Deploy) -> bool:

@@ -60,14 +60,9 @@ class HostFaults:
         return _names(alive)
 
     async def _stop(self, hosts: list[Host], down: Micros) -> None:
-        """Stop the hosts gracefully one at a time, killing any process that exceeds `STOP_TIMEOUT`."""
+        """Stop the hosts gracefully one at a time."""
         for host in hosts:
-            host.stop()
-            try:
-                async with asyncio.timeout(STOP_TIMEOUT / 1e6):
-                    await host.wait_stopped()
-            except TimeoutError:
-                host.kill()
+            await stop_gracefully(host)
             self._world.call_later(down, host.start)
 
     async def wait_for_stops(self) -> None:
@@ -322,6 +317,16 @@ class HostFaults:
         if not world.disk_budget.claim(host.name):
             world.trace.note("net", "note", f"the atlas forbids to destroy {host.name}")
             raise Skipped(f"{host.name} must keep its disk")
+
+
+async def stop_gracefully(host: Host) -> None:
+    """Stop a host's process, and kill it if that takes longer than `STOP_TIMEOUT`."""
+    host.stop()
+    try:
+        async with asyncio.timeout(STOP_TIMEOUT / 1e6):
+            await host.wait_stopped()
+    except TimeoutError:
+        host.kill()
 
 
 def _names(hosts: Sequence[Host]) -> str:
