@@ -22,6 +22,7 @@ from raftlog.archive.moments import (
     LATEST,
     CommandRef,
     Moment,
+    as_datetime,
     moment_of,
     moment_or_day,
     time_text,
@@ -40,6 +41,7 @@ from raftlog.core.topology import machine_name_in
 from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.event import Position
+from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEAL
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.timestamps import Day
@@ -571,3 +573,32 @@ def _has_run_all(
         switched is None or own.may_run(switched)
     )
     return is_one_code and own.id == info.code
+
+
+def _restored(
+    name: str,
+    history: MachineHistory,
+    position: Position,
+    log_time: int,
+    machine_class: type[StateMachine],
+    differences: Differences | None = None,
+) -> RestoredMachine:
+    return RestoredMachine(
+        name=name,
+        spec=spec_of_class(machine_class),
+        before=str(CommandRef(history.name, position.index, position.ordinal)),
+        time=as_datetime(log_time) if log_time else None,
+        differences=differences,
+    )
+
+
+def _undo_across_split(parent: MachineHistory, command: CommandRef) -> ArchiveError:
+    return ArchiveError(
+        f"{command} cannot be undone at that moment, because a split has since copied the state of {parent.name} to "
+        "new shards: choose a moment before the split, which `raftlog history list --method seal` shows"
+    )
+
+
+def _begins_after(history: MachineHistory, moment: Moment) -> bool:
+    first = history.catalog.file_with(1)
+    return first is not None and moment.time is not None and moment.time < first.first_time
