@@ -74,6 +74,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """Whether no record can be missing, because the replica is new or has stopped cleanly since its last entry."""
     notices: tuple[tuple[str, str], ...] = ()
     """The names and sentences of the notices about deployments that no operator has acknowledged yet."""
+    first_environment: Code | None = None
+    """The first code with an environment that the log has named, as far as this node knows."""
 
 
 class ResultRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -36,6 +36,8 @@ class CodeGate:
         self._code = code
         self.checks_code = checks_code
         """Whether entries of other code are refused."""
+        self.first_environment: Code | None = None
+        """The log's first code that names an environment, if known. Earlier entries have run in that environment."""
         self.checks_digests_after: Index = 0 if checks_code else sys.maxsize
         """The index up to which the state may differ from the log's digests."""
         self.digests_mark: Callable[[Index], bool] = lambda index: index > self.checks_digests_after
@@ -53,7 +55,16 @@ class CodeGate:
 
     def may_run(self, code: Code | None) -> bool:
         """Return whether the own code may run the entries of a code. None stands for a log that names no code."""
-        return code is None or not self.checks_code or self.code.may_run(code)
+        return (
+            code is None or not self.checks_code or (self.code.may_run(code) and not self.ran_elsewhere(code))
+        )
+
+    def ran_elsewhere(self, code: Code) -> bool:
+        """Return whether a code names no environment, and is known to have run in another one than the own code."""
+        first = self.first_environment
+        if first is None or not code.id or code.environment is not None:
+            return False
+        return not self.code.differing_environment(first) <= set(first.per_host)
 
     def install(self, state: RestoredState) -> None:
         """Continue from a restored state."""

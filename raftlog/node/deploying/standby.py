@@ -294,6 +294,7 @@ class Standby:
             raise OldCodeUnusable(self._unusable[code])
         replay = self._replay = await self._open(code)
         replay.run_as(code)
+        replay.is_exact &= not self._applier.gate.ran_elsewhere(code)
         rounds = 0
         while replay.next_code is None:
             if await self._take_own_turn():

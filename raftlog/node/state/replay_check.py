@@ -83,10 +83,16 @@ class ReplayCheck:
         is_new = not recovered.last  # although a replica of the group may have been here before
         if is_new or recovered.last + 1 == recovered.base.membership.membership.new_history_at:
             records.header = msgspec.structs.replace(
-                records.header, first_code=None, accepted_to=0, has_stopped=True, notices=()
+                records.header,
+                first_code=None,
+                first_environment=None,
+                accepted_to=0,
+                has_stopped=True,
+                notices=(),
             )
         self._header = header = records.header
         applier.gate.checks_digests_after = max(applier.gate.checks_digests_after, header.accepted_to)
+        applier.gate.first_environment = header.first_environment
         self._records_at_start = msgspec.structs.replace(records, frames=[*records.frames])
         """A copy of the records for a standby's helper, until the node's own class has passed them."""
         self._differs_from_log: ReplayDiffers | None = None
@@ -216,6 +222,8 @@ class ReplayCheck:
         """Note that the log has named its code."""
         if self._header.first_code is None:
             self._keep(first_code=code)
+        if self._header.first_environment is None and code.environment is not None:
+            self._keep(first_environment=code)
 
     def on_clean_stop(self) -> None:
         """Note that the replica has a snapshot of all that it has applied, and applies no more."""

@@ -7,7 +7,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from jepsen_like.sim.machines.kv_v1 import LOCAL_ERRORS
-from jepsen_like.sim.machines.library import FIRST_VERSION, with_library
+from jepsen_like.sim.machines.library import FIRST_VERSION, library_of, with_library
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.verdict import Violation
@@ -86,7 +86,7 @@ class _ObservedHelper(LocalHelper):
         self._host = host
         self._report = report
         # U3 covers only the logic of an inexact helper. `MachineClasses.record_stand_in` limits the use of its state.
-        is_exact = setup.code is not None and code.may_run(setup.code)
+        is_exact = setup.code is not None and library_of(setup.code) == library_of(code)
         self._claimed = code if is_exact else replace(code, environment=None)
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:

@@ -309,6 +309,24 @@ async def test_nodes_that_have_drifted_apart_fail_over_only_if_their_replays_agr
     assert (await totals(world))[1] == 1
 
 
+@shop_test(nodes=1, level=NAMES_ENVIRONMENT - 1, first_level=NAMES_ENVIRONMENT - 1)
+async def test_entries_from_before_the_upgrade_belong_to_the_first_named_environment(world):
+    (host,) = world.hosts
+    await place(world, 1)
+    await stop(host, "kill")
+    world.level = LEVEL
+    await start(host, 1)
+    await until(lambda: (named := deployer_of(host).deployment) and named.code.environment is not None, 30)
+    await asyncio.sleep(1)
+    await stop(host, "kill")
+    await start(host, 2)
+    await assert_nothing_is_served(world)
+    assert f"start {host.name} with the previous release" in problems(world)
+    for rate in (1, 2):
+        await deploy(host, rate)
+    assert (await place(world, 2), await totals(world)) == (2, {1: 1, 2: 2})
+
+
 async def form(cluster, level=LEVEL):
     """Return a cluster whose hosts have had different libraries from the beginning."""
     await cluster.stop()
