@@ -91,7 +91,7 @@ RULES = {
     "R14": "a node rejects no append that continues what is committed there",
     "R22": "a leader sends no entry again without a reason",
     "S20": "a stale response neither cancels nor repeats the offer of a snapshot",
-    "U3": "once a log names its code, each command runs under one code, on all nodes and in all replays",
+    "U3": "once a log names its code, each command runs under one code, on all nodes and in all exact replays",
     "U4": "after the faults, the code that all nodes have comes into force",
     "W10": "a leader whose disk hangs steps down, if the others can go on without it",
     "W19": "a node believes that an older copy of its disk was put back only if one was",

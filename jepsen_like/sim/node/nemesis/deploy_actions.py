@@ -183,7 +183,8 @@ class DeployOperator:
 
 
 def _is_ready(host: Host) -> bool:
-    return host.node is not None and not host.node.why_not_ready()
+    """Return whether a node is ready, or was removed and never will be."""
+    return not host.context.is_member(host.id) or (host.node is not None and not host.node.why_not_ready())
 
 
 def _has_reached(deployer: Deployer, fault: Deploy) -> bool:
