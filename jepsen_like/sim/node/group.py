@@ -183,6 +183,8 @@ class MachineClasses:
         """The last entry that some node's own class has applied, and whose outcome a client may have seen."""
         self.stand_ins: dict[Index, Code] = {}
         """The entries whose outcome may come from other code than the log names, and that code."""
+        self.overruled: set[str] = set()
+        """The nodes that have returned with the previous release, and have run commands that a stand-in has decided."""
         self._stored_replays: dict[str, dict[Index, Code]] = {}
         self.is_unverified = False
         """Whether a node has shown the notice `state_unverified`."""
@@ -235,6 +237,12 @@ class MachineClasses:
         if not is_named:
             used = {self.class_at(index) for index in self.used}
             self.edited |= len({kind.version for kind in used}) < len(used)
+
+    def record_served(self, node: str, entry: Entry) -> None:
+        """Record that a node's own class has applied an entry."""
+        self.served_to = max(self.served_to, entry.index)
+        if entry.kind is EntryKind.COMMANDS and entry.index in self.stand_ins:
+            self.overruled.add(node)
 
     def record_stand_in(self, node: str, code: Code, replayed: range) -> None:
         """Record that a standby has stored a replay with other code than the log names.

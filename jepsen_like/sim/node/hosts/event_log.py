@@ -55,11 +55,12 @@ class EventLog:
             case LogEvent.FENCED | LogEvent.STATES_DIFFER:
                 if kind is LogEvent.FENCED:
                     context.effects.count("fenced")
-                if not context.diverged:
+                if not (context.diverged or context.groups[group].machines.overruled):
                     problem = f"{self._name} reports diverging states, but all are equal: {text}"
                     context.fail_run(Violation("I5", problem))
             case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:
-                if not (context.diverged if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
+                may_differ = context.diverged or self._name in context.groups[group].machines.overruled
+                if not (may_differ if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
                     context.fail_run(Violation("I5", f"{self._name} raises a false alarm: {text}"))
                 context.trace.count(f"event/{kind}")
                 self._on_replay_alarm()

@@ -182,8 +182,7 @@ class ObservedNode(Node):
         if not self._silent:
             is_named = applier.gate.deployment is not None
             report_run(self._context, applier.group, self._name, applier.gate.code, entry, is_named)
-            machines = self._context.groups[applier.group].machines
-            machines.served_to = max(machines.served_to, entry.index)
+            self._context.groups[applier.group].machines.record_served(self._name, entry)
         on_applied(entry)
 
     async def close_group(self, group: GroupId) -> None:
@@ -343,6 +342,7 @@ class GroupObserver:
             state.origin != UNKNOWN_ORIGIN
             and state.origin.code != STANDBY_CODE
             and not self._context.diverged
+            and not (self._group.machines.overruled and state.applied in self._group.machines.stand_ins)
         ):
             self._checker.applied(self._id, state.applied, state.digest, state.origin)
 

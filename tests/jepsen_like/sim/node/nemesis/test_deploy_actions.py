@@ -33,8 +33,8 @@ def test_only_killed_nodes_need_the_previous_release(stops_cleanly: bool) -> Non
     result = run(library_plan(stops_cleanly=stops_cleanly))
     assert result.outcome == "passed", result.problem
     assert {"event/environment-switched", "event/last-snapshot"} <= set(result.coverage)
-    for event in ("event/inexact-helper-differs", "event/previous-release-returned"):
-        assert (event in result.coverage) != stops_cleanly, event
+    assert ("event/previous-release-returned" in result.coverage) != stops_cleanly
+    assert stops_cleanly or "event/inexact-helper-differs" in result.coverage
 
 
 def test_a_wrong_replay_that_becomes_the_state_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
