@@ -101,8 +101,8 @@ def test_a_deployment_ends_in_spite_of_slow_helpers_missing_code_and_a_power_fai
     )
     result = run(plan := structs.replace(plan, faults=(*added, deploy)))
     assert result.outcome == "passed", result.problem
-    reached = "event/code-rolled-back event/previous-release-returned effect/slow-helper effect/power-fails-when-crossed"
-    assert set(reached.split()) <= set(result.coverage)
+    assert {"event/code-rolled-back", "event/previous-release-returned"} <= set(result.coverage)
+    assert {"effect/slow-helper", "effect/power-fails-when-crossed"} <= set(result.coverage)
     assert run(plan) == result
 
 
