@@ -18,9 +18,11 @@ MAINTENANCE = read_table(ROOT / "tests/mutation/maintenance_mutants.toml")
 SPLITS = read_table(ROOT / "tests/mutation/split_mutants.toml")
 SPREAD = read_table(ROOT / "tests/mutation/spread_mutants.toml")
 MODELS = read_table(ROOT / "tests/mutation/model_mutants.toml")
+DEPLOYMENTS = read_table(ROOT / "tests/mutation/deployment_mutants.toml")
 GUARDED = [
     mutant
-    for mutant in TABLE.mutants + CHECKERS.mutants + ARCHIVES.mutants + PLACEMENT.mutants + MODELS.mutants
+    for table in (TABLE, CHECKERS, ARCHIVES, PLACEMENT, MODELS, DEPLOYMENTS)
+    for mutant in table.mutants
     if mutant.scripts or mutant.tests
 ]
 QUICKLY_GUARDED = [
