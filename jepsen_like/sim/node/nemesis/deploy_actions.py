@@ -72,6 +72,8 @@ class DeployOperator:
         world = self._world
         for host in world.hosts:
             host.helper_latency = fault.helper_latency
+        if not fault.accepts:
+            await self._wait_until_protected(fault)
         for host in world.targets(fault.nodes):
             host.has_old_code = False
         if fault.power_fails:
@@ -79,6 +81,7 @@ class DeployOperator:
         if fault.accepts:
             version = _Release(_NEXT_VERSION, _NEXT_VERSION, FIRST_VERSION)
             await self._roll_out(fault, version, version._replace(bits=0), accepts=True)
+            await self._wait_until_protected(fault)
         edit = _EDIT if fault.edits else 0
         old, new = _Release(edit, 0, FIRST_VERSION), _Release(edit, edit, fault.library or FIRST_VERSION)
         await self._roll_out(fault, new, old)
@@ -97,8 +100,6 @@ class DeployOperator:
         world = self._world
         order = world.random_for(f"deployment {release}").sample(world.hosts, len(world.hosts))
         returned: set[Host] = set()
-        while not accepts and not self._is_protected(fault):  # noqa: ASYNC110
-            await asyncio.sleep(_POLL / 1e6)
         while not (all(map(release.is_on, order)) and self._is_in_force(release)):
             async with asyncio.TaskGroup() as restarts:
                 for host in order:
@@ -115,13 +116,20 @@ class DeployOperator:
             if (named := self._named_host()) is not None and release.is_on(named) and not accepts:
                 world.trace.count("event/previous-release-returned")
                 returned.add(named)
+                named.has_old_code = (
+                    True  # an upgrade of the classes may keep the node from running that code itself
+                )
                 await self._install(named, previous, fault.down, is_clean=True)
             await asyncio.sleep(_POLL / 1e6)
         for host in world.hosts:
             host.has_old_code = True
 
+    async def _wait_until_protected(self, fault: Deploy) -> None:
+        """Wait until all logs name what the release changes. Until then, the release would change the past."""
+        while not self._is_protected(fault):  # noqa: ASYNC110 - no event
+            await asyncio.sleep(_POLL / 1e6)
+
     def _is_protected(self, fault: Deploy) -> bool:
-        """Return whether all logs name what the release changes. Until then, the release would change the past."""
         newest = [group.named_codes()[-1:] for group in self._world.live_groups]
         unnamed = (code for codes in newest for code in codes if code.id and code.environment is None)
         return all(newest) and not (fault.library and any(unnamed))

@@ -67,6 +67,7 @@ def test_a_command_that_is_slow_on_all_nodes_causes_no_election() -> None:
 
 @pytest.mark.medium
 def test_a_leader_with_slow_commands_transfers_leadership() -> None:
-    seen = scene(SlowCommands(at=START, node=LEADER, latency=4 * SECOND, span=6 * SECOND))
+    # A leader stays during a slow query, so the fault outlasts one.
+    seen = scene(SlowCommands(at=START, node=LEADER, latency=4 * SECOND, span=8 * SECOND), span=8 * SECOND)
     assert seen.run.leader_changes >= 1
     assert seen.first("event", "hands over no more: stepped down")
