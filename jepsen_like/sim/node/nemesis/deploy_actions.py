@@ -24,6 +24,8 @@ _POLL: Micros = 50_000
 _STEP_POLL: Micros = 1_000
 _EDIT_SECONDS = 0.5
 """How long a release runs commands before the operator goes back."""
+_SYNC_SECONDS = 0.6
+"""The time within which a node syncs its own records."""
 _PATIENCE: Micros = 30_000_000
 """How long a switch may take after the faults. That includes a crossing that times out, and its repetition."""
 _REMEDY = re.compile(r"(bring [^.]* back, or )?start (\S+) with the previous release")
@@ -126,13 +128,21 @@ class DeployOperator:
 
     async def _wait_until_protected(self, fault: Deploy) -> None:
         """Wait until all logs name what the release changes. Until then, the release would change the past."""
-        while not self._is_protected(fault):  # noqa: ASYNC110 - no event
+        world = self._world
+        while not all(group.named_codes() for group in world.live_groups):  # noqa: ASYNC110 - no event
             await asyncio.sleep(_POLL / 1e6)
+        if fault.library and world.plan.last_release:
+            while not self._is_environment_known():  # noqa: ASYNC110 - no event
+                await asyncio.sleep(_POLL / 1e6)
+            await asyncio.sleep(_SYNC_SECONDS)
 
-    def _is_protected(self, fault: Deploy) -> bool:
-        newest = [group.named_codes()[-1:] for group in self._world.live_groups]
-        unnamed = (code for codes in newest for code in codes if code.id and code.environment is None)
-        return all(newest) and not (fault.library and any(unnamed))
+    def _is_environment_known(self) -> bool:
+        """Return whether the status of every member names the environment, after an upgrade of raftlog."""
+        members = [host for host in self._world.hosts if host.context.is_member(host.id)]
+        known = [each.deployment for host, each in self._deployers() if host in members]
+        return all(host.node for host in members) and all(
+            each is not None and (each.code.environment is not None or not each.code.id) for each in known
+        )
 
     def _named_host(self) -> Host | None:
         """Return the host that a message asks to start with the previous release, unless waiting helps too."""
