@@ -60,6 +60,11 @@ def has_failed(status: GroupStatus) -> bool:
     return status.deployment.stage == "failed"
 
 
+def has_only_standbys(view: GroupView) -> bool:
+    """Return whether no responding replica runs a group's code in force, so that the group serves no call."""
+    return bool(view.replicas) and all(is_standby(status) for _, status in view.replicas)
+
+
 def why_rejected(node: StatusReply) -> str:
     """Return why a node's code cannot take over the state of some group, or "" if no such attempt has failed."""
     if not any(map(has_failed, node.groups)):

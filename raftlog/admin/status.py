@@ -15,7 +15,7 @@ import msgspec
 from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
 from raftlog.admin.archives import ARCHIVES
 from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
-from raftlog.admin.deployments import deployment_warnings, is_standby, known_codes
+from raftlog.admin.deployments import deployment_warnings, has_only_standbys, is_standby, known_codes
 from raftlog.admin.figures import Figures
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.admin.handlers import HANDLERS
@@ -91,6 +91,8 @@ def cluster_problem(answers: NodeStatuses) -> str | None:
     if leaderless or not views:
         suffix = machines_suffix(leaderless, len(views) or 1)
         return f"no leader is followed by a majority of the nodes that respond{suffix}"
+    if unserved := [view.name for view in views if has_only_standbys(view) and not view.is_stopped_parent]:
+        return f"no node that responds runs the code in force{machines_suffix(unserved, len(views))}"
     return None
 
 

@@ -22,7 +22,12 @@ class Constraints(msgspec.Struct, frozen=True, kw_only=True):
     heirs: frozenset[NodeId] | None = None
     """On a leader, the followers that run the code in force. If set, it leaves the voters only if one of them stays."""
     other_surroundings: frozenset[NodeId] = frozenset()
-    """On a leader, the followers with other libraries or settings. They never outvote what it has acknowledged."""
+    """On a leader, the followers with other libraries or settings. They never outvote what it has acknowledged.
+
+    This is empty until a quorum has confirmed the results of earlier terms, which another node has acknowledged.
+    """
+    is_state_confirmed: bool = False
+    """Whether that quorum has also confirmed the leader's whole state."""
     prepared_switch: tuple[EntryId, bytes] | None = None
     """An entry, and the payload with which this node begins its term if it is elected with that last entry."""
     unreproduced: Unreproduced | None = None

@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
-from raftlog.core.ids import EntryId, GroupId, Index, Micros, Term
+from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.versions import NAMES_ENVIRONMENT
 
 MARK: Final = b"mark state"
@@ -260,6 +260,8 @@ class Crossing(msgspec.Struct, frozen=True):
     """Whether no reachable node can run the old code."""
     acknowledged_to: Index | None = None
     """Without a node that runs the old code: the last entry that any node is known to have acknowledged."""
+    witness: NodeId | None = None
+    """The node that knows that entry."""
     is_complete: bool = False
     """Whether all voters were stopped cleanly, so that nobody has seen the outcome of a later entry."""
 

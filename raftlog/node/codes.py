@@ -10,11 +10,12 @@ from typing import Protocol, TypeVar
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, OldState, Progress, Setup
+from raftlog.machine.taking_over.old_state import OldState, Progress, Setup
 from raftlog.node.offload import Offload
 from raftlog.util.text import describe_error
 
@@ -27,7 +28,7 @@ class Helper(Protocol):
     code: Code | None
     """The code that really runs: the old code's logic, with the constants and the environment that it finds here."""
 
-    async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None: ...
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile], is_compared: bool = False) -> None: ...
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress: ...
 
@@ -94,8 +95,10 @@ class LocalHelper:
         self._offload = offload
         self._state = _guarded(OldState, make, setup)
 
-    async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None:
-        await self._offload.feed(pieces, partial(_guarded, self._state.restore))
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile], is_compared: bool = False) -> None:
+        await self._offload.feed(
+            pieces, lambda arriving: _guarded(self._state.restore, arriving, is_compared)
+        )
 
     async def apply(self, entries: Sequence[Entry], digested: Sequence[Index]) -> Progress:
         return await self._offload.run(partial(_guarded, self._state.apply, entries, digested))

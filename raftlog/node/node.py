@@ -367,6 +367,7 @@ class Node:
     # -- lifecycle
 
     async def __aenter__(self) -> Self:
+        await self.wal.results.begin_run()
         await self._tasks.__aenter__()
         self._transport.bind(self.peers)
         self.bulk.serve(self.snapshot_source)

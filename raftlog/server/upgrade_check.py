@@ -26,7 +26,7 @@ from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.key_routes import why_routes_differ
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.sharding import shard_rules, why_wrong_shard
+from raftlog.machine.sharding import NotShardable, call_in, keys_of, shard_rules, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of
@@ -504,7 +504,7 @@ class MachineCheck:
         )
 
     async def check_recorded_routes(self, wal: Wal) -> None:
-        """Check that an unchanged class keeps its recorded commands in their shards, if a library or file has changed.
+        """Check that the class keeps its recorded commands in their shards, if a library or file has changed.
 
         Raises:
             CannotServe: a `shard_by` function now returns other keys. Nothing was changed.
@@ -514,7 +514,7 @@ class MachineCheck:
         current = surroundings(self._machine)
         for check in self.groups:
             before = wal.results.records_of(check.group).header.surroundings
-            if check.before is not None or check.is_accepted or not before or before == current:
+            if check.is_accepted or not before or before == current:
                 continue
             history = self._history(wal, check.group, 0, _SHORT_CHECK_ENTRIES)
             try:
@@ -529,8 +529,11 @@ class MachineCheck:
                     f"that change. In an emergency --accept-code {check.codes} starts it all the same"
                 )
 
-    def _find_misplaced(self, history: "GroupHistory") -> str:
+    def _find_misplaced(self, history: "GroupHistory", *, strict: bool = False) -> str:
+        """Name a recorded command whose key has moved. With `strict`, raise NotShardable unless all can be read."""
         for command in self._commands(history):
+            if strict:
+                keys_of(call_in(self._machine, command.body), command.body)
             if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
                 name = method_name_in(command.body)
                 return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
@@ -636,6 +639,8 @@ class MachineCheck:
         self, session: "_Session", wal: Wal, rejecting: UpgradeCheck
     ) -> _Objection | None:
         """Check that the new class finds the keys of all shards where the old class of `rejecting` has put them."""
+        from raftlog.upgrade.process_comparison import ClassUnusable
+
         if self._routing is None:
             return None
         stored = [check.group for check in self.groups if check.group in wal.groups()]
@@ -649,6 +654,14 @@ class MachineCheck:
             histories,
             self._shards,
         )
+        if isinstance(session.skipped.get(skipped := (self._routing, _ROUTES)), ClassUnusable):
+            # A release may have removed what the old class needs. The recorded commands still show its routes.
+            with suppress(UnusableFile, OSError, NotShardable):
+                found = await asyncio.to_thread(
+                    lambda: [self._find_misplaced(each, strict=True) for each in histories]
+                )
+                moved = next((f"{text}, so calls would miss the existing data" for text in found if text), "")
+                del session.skipped[skipped]
         if moved and not wal.listed.was_removed(self._routing.group):
             return _Objection(rejecting, moved, self._routing.name, moves_keys=True)
         return None

@@ -71,7 +71,7 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     accepted_to: Index = 0
     """The index up to which an operator has accepted a replay that differs from the digests in the log."""
     has_stopped: bool = False
-    """Whether no record can be missing, because the replica is new or has stopped cleanly since its last entry."""
+    """Whether the node has stopped cleanly, and has shown no outcome that its snapshot or its records lack."""
     notices: tuple[tuple[str, str], ...] = ()
     """The names and sentences of the notices about deployments that no operator has acknowledged yet."""
     first_environment: Code | None = None
@@ -155,7 +155,7 @@ class ResultLog:
         self._size = FILE_SIZE
         """The size of the current file; `FILE_SIZE` if the next append must begin a file."""
         self._has_unsynced = asyncio.Event()
-        self._has_new_header = False
+        self._has_new_header = self._had_stopped = False
         self._is_failing = False
         """Whether appends are dropped until `run` tries again."""
         self._problem = ""
@@ -215,6 +215,7 @@ class ResultLog:
                     records = self._loaded[frame.group] = GroupRecords(frame)
                 records.header = self._headers[frame.group] = frame
                 self._epoch = max(self._epoch, frame.epoch)
+                self._had_stopped |= frame.has_stopped
             elif records is not None and isinstance(frame, StateRecord):
                 records.states.append(frame)
                 mentioned[frame.group] = max(frame.index, mentioned.get(frame.group, 0))
@@ -231,6 +232,14 @@ class ResultLog:
     def records_of(self, group: GroupId) -> GroupRecords:
         """Return a group's records from before this start, which are empty once the group has written a header."""
         return self._loaded.get(group) or GroupRecords(self._headers.get(group) or Header(group))
+
+    async def begin_run(self) -> None:
+        """Withdraw every `has_stopped` durably, before an entry is applied. `records_of` still returns the flags."""
+        for header in [header for header in self._headers.values() if header.has_stopped]:
+            self._headers[header.group] = header = msgspec.structs.replace(header, has_stopped=False)
+            self._append(_frame(header))
+        if self._had_stopped:
+            await self.sync()
 
     def new_epoch(self) -> int:
         """Return a number that no header in any file has."""

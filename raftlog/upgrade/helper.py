@@ -25,14 +25,14 @@ import msgspec
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
-from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, OldState, Progress, Setup
+from raftlog.machine.taking_over.old_state import OldState, Progress, Setup
 from raftlog.machine.undo import Undo
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.upgrade.stepping import LocalState, Outcome, Step
@@ -202,7 +202,8 @@ class ProcessHelper:
         """Return the libraries and data files that the old code finds now."""
         return await self._process.ask(Call(_States.environment, self._handle))
 
-    async def restore(self, pieces: AsyncIterator[bytes | SharedFile]) -> None:
+    async def restore(self, pieces: AsyncIterator[bytes | SharedFile], is_compared: bool = False) -> None:
+        await self._process.ask(Call(_States.begin_restore, self._handle, is_compared))
         async for piece in pieces:
             await self._process.ask(Call(_States.restore, self._handle, [_Piece.of(piece)], is_last=False))
         await self._process.ask(Call(_States.restore, self._handle, [], is_last=True))
@@ -237,6 +238,7 @@ class HelperState:
         return self._process.call(Call(_States.dependencies, self._handle))
 
     def restore(self, pieces: Iterable[bytes | SharedFile]) -> None:
+        self._process.call(Call(_States.begin_restore, self._handle, is_compared=False))
         for piece in pieces:
             self._process.call(Call(_States.restore, self._handle, [_Piece.of(piece)], is_last=False))
         self._process.call(Call(_States.restore, self._handle, [], is_last=True))
@@ -278,17 +280,17 @@ class _ParentsUndo(Undo):
 class _Restoring:
     """Rebuilds a state in a thread while its pieces arrive, because a snapshot may be larger than memory."""
 
-    def __init__(self, applier: Applier) -> None:
+    def __init__(self, state: OldState, is_compared: bool) -> None:
         self.pieces = Queue[bytes | SharedFile | None](maxsize=1)
         """The stream, which ends with None."""
         thread = one_thread_executor("restore")
-        self.state = thread.submit(self._rebuild, applier)
+        self.state = thread.submit(self._rebuild, state, is_compared)
         thread.shutdown(wait=False)
 
-    def _rebuild(self, applier: Applier) -> RestoredState:
+    def _rebuild(self, state: OldState, is_compared: bool) -> RestoredState:
         pieces = self._arriving()
         try:
-            return applier.rebuild(pieces)
+            return state.rebuild(pieces, is_compared)
         finally:
             for _ in pieces:  # or the sender would wait for ever
                 pass
@@ -337,9 +339,12 @@ class _States:
         if (state := self._states.pop(handle, None)) is not None:
             state.close()
 
+    def begin_restore(self, handle: int, is_compared: bool) -> None:
+        self._restoring[handle] = _Restoring(self._states[handle], is_compared)
+
     def restore(self, handle: int, pieces: Sequence[_Piece], is_last: bool) -> None:
         state = self._states[handle]
-        restoring = self._restoring[handle] = self._restoring.get(handle) or _Restoring(state.applier)
+        restoring = self._restoring[handle]
         for piece in pieces:
             restoring.pieces.put(piece.unpack())
         if is_last:
@@ -388,7 +393,7 @@ def main() -> None:
     while True:
         try:
             response = _Response.of(dispatch(states, requests.get()))
-        except CodeUnusable as error:
+        except (CodeUnusable, OldCodeUnusable) as error:
             response = _Response.of(error=str(error))
         except (*USER_ERRORS, LocalFailure) as error:
             response = _Response.of(error=describe_error(error))

@@ -19,13 +19,14 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.code.sources import BUNDLED, code_of
 from raftlog.machine.event import Position
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
+from raftlog.machine.taking_over.old_state import Setup
 from raftlog.machine.taking_over.takeover import Takeover
 from raftlog.machine.undo import Undo
 from raftlog.node.results.expected_results import describe_changes

@@ -461,7 +461,8 @@ def _relocated(sources: Iterable[Source]) -> Iterator[Source]:
     """Move the modules of a deleted environment to where their package is now, so that they find its data files."""
     specs: dict[str, ModuleSpec | None] = {}
     for source in sources:
-        top, *inner = source.name.split(".")
+        module = source.name
+        top, *inner = module.split(".")
         spec = None if top == "__main__" or resource_at(source.file).is_file() else locate(top, specs)
         file = source.file
         if spec is not None and spec.submodule_search_locations and (inner or source.is_package):

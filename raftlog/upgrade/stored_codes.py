@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from raftlog.core.deployment import FILE_PREFIX, RELEASE, Code
 from raftlog.core.ids import GroupId, Index
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.sources import BUNDLED, pin, sources_of
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
+from raftlog.machine.taking_over.old_state import Setup
 from raftlog.node.codes import Helper
 from raftlog.upgrade.source_store import find_stored_code, store_dropped
 

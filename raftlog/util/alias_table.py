@@ -1071,7 +1071,7 @@ FORMER_NAMES = {
     """,
     "raftlog.upgrade.comparison": "Finding=BehaviorChange",
     "raftlog.upgrade.diff": """
-        Matching=Differ Unlike=Difference Vanished=RemovedField is_alike=has_same_structure pairs=type_pairs
+        Matching=Differ Unlike=Difference is_alike=has_same_structure pairs=type_pairs
     """,
     "raftlog.upgrade.flatten": "MOST_ITEMS=MAX_ITEMS content=state_leaves",
     "raftlog.upgrade.process_comparison": """

@@ -25,13 +25,12 @@ from raftlog.core.group_list import NO_GROUPS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.machine.applying.faults import NewerCommandVersion
+from raftlog.machine.applying.faults import NewerCommandVersion, OldCodeUnusable
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.seal import SEAL, SealAction, decode_seal_change
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import OtherHistory, expected_of

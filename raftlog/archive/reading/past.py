@@ -19,6 +19,7 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import Index
 from raftlog.core.membership import MembershipAt, decode_membership
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.calls import decode_result, encode_call, is_query
 from raftlog.machine.event import Emitted, Position
@@ -29,7 +30,6 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, ApplyStopped, StateMachine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.machine.undo import Undo
 from raftlog.server.build_info import runtime
 from raftlog.storage.snapshots import Manifest

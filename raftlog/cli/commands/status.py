@@ -14,7 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
-from raftlog.admin.deployments import describe_codes, known_codes
+from raftlog.admin.deployments import describe_codes, has_only_standbys, known_codes
 from raftlog.admin.group_view import group_views
 from raftlog.admin.node_process import NodeProcess
 from raftlog.admin.outages import describe_tolerance, unreachable_members
@@ -89,8 +89,9 @@ _NUMERIC_COLUMNS = (
 def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     """Show the nodes at ADDR... and all members they know (default: RAFTLOG_NODES, else 127.0.0.1:7001).
 
-    Exit code 0: a majority responds, and each state machine has a leader and equal replicas; 1: the cluster is
-    unhealthy, or a copy of a node is running; 4: no node responds. `raftlog docs cli#status` explains the columns.
+    Exit code 0: a majority responds, and each state machine has a leader, equal replicas and a node that runs its
+    code; 1: the cluster is unhealthy, or a copy of a node is running; 4: no node responds. `raftlog docs cli#status`
+    explains the columns.
 
     With --json, each node has `impairments` (its problems), `conditions` (with their names and groups), `start` (its
     progress while it starts) and `runtime` (its versions of Python, SQLite and time-zone data, which should be equal on
@@ -234,7 +235,8 @@ def _problems(answers: NodeStatuses) -> Iterator[str]:
     redundancy = Redundancy(answers, views)
     if down:
         yield describe_tolerance(redundancy.spare, views)
-    if redundancy.groups and redundancy.groups[0].has_leader:
+    # Without a node that runs the code in force, the remedy is a restart.
+    if redundancy.groups and redundancy.groups[0].has_leader and not any(map(has_only_standbys, views)):
         yield str(redundancy.may_stop())
 
 

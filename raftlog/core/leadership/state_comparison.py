@@ -122,7 +122,10 @@ class StateComparison:
     def _add(self, node: NodeId, digest: StateDigest) -> bool:
         """Record a digest and report new findings. If a quorum differs from the leader, fence it and return True."""
         state, quorum = self._state, self._state.membership.quorum
-        self.tally.add(node, digest, quorum, state.constraints.other_surroundings)
+        outranked = state.constraints.other_surroundings
+        if not state.constraints.is_state_confirmed:
+            outranked = outranked.intersection(self.tally.once_equal)
+        self.tally.add(node, digest, quorum, outranked)
         for finding in self.tally.findings:
             state.fence.record(finding)
         if new_differences := self.tally.new_differences():
@@ -291,6 +294,11 @@ class StateTally:
         if awaited:
             self._replaced.add(node)
         return awaited
+
+    @property
+    def once_equal(self) -> Collection[NodeId]:
+        """The nodes whose state has matched the leader's in some comparison."""
+        return self._equal.keys()
 
     @property
     def under_repair(self) -> set[NodeId]:

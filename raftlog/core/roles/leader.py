@@ -253,7 +253,9 @@ class Leader(Role):
         self.comparison.retain_peers(self.progress)
         self.states.tally.retain_peers(self.progress)
         compare = self.comparison.reference(state.digests)
-        agreed = self.comparison.agreed_checkpoints(state.membership.quorum, state.digests, self._outranked)
+        agreed = self.comparison.agreed_checkpoints(
+            state.membership.quorum, state.digests, state.constraints.other_surroundings
+        )
         state.fence.agreed = max((state.fence.agreed, *(checkpoint.index for checkpoint in agreed)))
         quorum = state.membership.quorum
         state.fence.foreign = quorum.agrees(self._in_contact) and not quorum.agrees(self._may_compare)
@@ -500,18 +502,13 @@ class Leader(Role):
         state.disputed = message.unreproduced or state.disputed
         if (difference := comparison.add(message.sender, message.checkpoints, state.digests)) is not None:
             state.outbox.events.append(StatesDiffer(difference))
-        if not comparison.is_overruled(state.membership.quorum, state.digests, self._outranked):
+        if not comparison.is_overruled(
+            state.membership.quorum, state.digests, state.constraints.other_surroundings
+        ):
             return None
         assert comparison.disputed is not None, "no index is disputed"
         fence_state(state, *state.fence.divergence_range(comparison.disputed))
         return Follow(None, state.fence.reason)
-
-    @property
-    def _outranked(self) -> frozenset[NodeId]:
-        """The followers that cannot outvote this leader. Before its term, another node has acknowledged the results."""
-        others = self.state.constraints.other_surroundings
-        is_inherited = others and any(each.last <= self.term_start for each in self.comparison.differences)
-        return frozenset() if is_inherited else others
 
     # -- comparing whole states
 

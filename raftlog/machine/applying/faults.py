@@ -54,6 +54,10 @@ class NewerCommandVersion(Exception):
     """A command needs a newer version of the state machine than this node runs, so the node must be upgraded."""
 
 
+class OldCodeUnusable(Exception):
+    """Earlier code cannot be loaded, cannot go on, or no longer does what it did. The message says why."""
+
+
 class OtherCode(ApplyStopped):
     """The entry at `index` belongs to other code than the applier's. The state is intact, and may be handed over."""
 

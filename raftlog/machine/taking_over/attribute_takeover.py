@@ -9,6 +9,7 @@ from typing import Any, get_origin
 import msgspec
 from xxhash import xxh3_128_intdigest
 
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.atomic.value_codec import runs_user_code
 from raftlog.machine.code.stored_names import ITEMS, ChangedMeanings, StoredPlace
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, fill_container
@@ -22,7 +23,6 @@ from raftlog.machine.stored_values.mistyped_values import AnnotationChanged, Rep
 from raftlog.machine.stored_values.places import Place, decode_untyped
 from raftlog.machine.stored_values.varying_defaults import sample
 from raftlog.machine.taking_over.losses import WRITE_MIGRATION, Losses
-from raftlog.machine.taking_over.old_state import OldCodeUnusable
 from raftlog.machine.taking_over.row_groups import row_groups
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.type_tree import type_tree

@@ -15,7 +15,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
+from raftlog.machine.applying.faults import OldCodeUnusable, OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState, StateView
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes, digest_for_mark
 from raftlog.machine.event import Emitted
@@ -23,10 +23,7 @@ from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import StateMachine
-
-
-class OldCodeUnusable(Exception):
-    """Earlier code cannot be loaded, cannot go on, or no longer does what it did. The message says why."""
+from raftlog.machine.taking_over.takeover import StateLost, Takeover
 
 
 class Setup(msgspec.Struct, frozen=True):
@@ -84,9 +81,22 @@ class OldState:
         """The state at the last entry, if that is a mark."""
         self._listed: GroupList | None = None
 
-    def restore(self, pieces: Iterable[bytes | SharedFile]) -> None:
+    def restore(self, pieces: Iterable[bytes | SharedFile], is_compared: bool = False) -> None:
         """Replace the state with that of a snapshot."""
-        self.install(self.applier.rebuild(pieces))
+        self.install(self.rebuild(pieces, is_compared))
+
+    def rebuild(self, pieces: Iterable[bytes | SharedFile], is_compared: bool) -> RestoredState:
+        """Build the state of a snapshot. Another library may define its types differently, so it may be compared."""
+        if not is_compared:
+            return self.applier.rebuild(pieces)
+        try:
+            taken = Takeover(self.applier, accepts_loss=False).restore(pieces)
+        except StateLost as loss:
+            raise OldCodeUnusable(f"it no longer restores its snapshot here: {loss}") from loss
+        if taken.dropped:
+            discard_machine(taken.state.machine)
+            raise OldCodeUnusable(f"it no longer restores {', '.join(taken.dropped)} here")
+        return taken.state
 
     def install(self, state: RestoredState) -> None:
         """Replace the state with a state that the applier has rebuilt."""

@@ -33,7 +33,9 @@ from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.deploying.restore_check import RestoreCheck
 from raftlog.node.deploying.standby import Standby
 from raftlog.node.deploying.switching import Switching
+from raftlog.node.deploying.takeover_check import MANUAL
 from raftlog.node.replica_health import ReplicaHealth
+from raftlog.node.results.expected_results import describe_changes
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.node.state.standing import Standing
 from raftlog.storage.snapshots import Manifest
@@ -103,6 +105,8 @@ class Deployer:
         self.switching: Switching | None = None
         self._reports: dict[NodeId, tuple[CodeReport, Micros]] = {}
         self._introductions: dict[NodeId, CodeReport] = {}
+        self._marked_for: tuple[Term, set[NodeId]] = 0, set()
+        """The term and the followers in other surroundings for which the leader has last asked for a mark."""
         self._notified: dict[NodeId, CodeNotice] = {}
         self._notify_at: Micros = 0
         self._listed: tuple[Index, int] = 0, 0
@@ -362,12 +366,29 @@ class Deployer:
             yield Condition(
                 Problem.CODE_NOT_IN_FORCE, "its code is not in force, so it only votes and stores entries"
             )
+        elif changes := self._cause_of_divergence:
+            yield Condition(
+                Notice.HOST_DIFFERS,
+                f"its results differ from the leader's, and so do its surroundings. {changes}. Undo that, and "
+                f"deploy the change with a new --release ({MANUAL})",
+            )
         elif differences := self._unnamed_differences:
             yield Condition(
                 Notice.HOST_DIFFERS,
                 f"it differs from other nodes in {format_names(differences)}, so a change of that is no deployment, "
                 "and no result may depend on it. Install the same on all hosts, or confirm that with --per-host",
             )
+
+    @property
+    def _cause_of_divergence(self) -> str:
+        """How the surroundings of a diverged replica differ from those in the log, or ""."""
+        fence, deployment = self._state.fence, self.deployment
+        if deployment is None or not deployment.code.id or not (fence.active or fence.differs):
+            return ""
+        logged, own = dict(deployment.surroundings), dict(self.marks.surroundings)
+        for module in self._applier.gate.code.differing_modules(deployment.code):
+            own[f"the module {module}"] = "#"
+        return describe_changes(logged, own) if logged and logged != own else ""
 
     @property
     def _unnamed_differences(self) -> set[str]:
@@ -455,7 +476,7 @@ class Deployer:
         if self.switching is not None and (not self._raft.leads or self.switching.term != state.term):
             self.switching.end()
             self.switching, self._reports, self._notified = None, {}, {}
-            self._raft.constrain(other_surroundings=frozenset(), heirs=None)
+            self._raft.constrain(other_surroundings=frozenset(), is_state_confirmed=False, heirs=None)
         if self.standby is None and not self._is_restoring:
             self._last_standby = None  # the fetched snapshot was of the node's own code
             self._note_deployment()
@@ -542,7 +563,7 @@ class Deployer:
             state.group,
             state.term,
             code=self._own_code if is_usable and (introduces or deployment is None) else None,
-            has_state=may.apply and not replica.is_to_be_replaced,
+            has_state=may.apply and not (replica.is_to_be_replaced or replica.why_fenced),
             stage=Stage.RUNS if may.apply else Stage.FAILED,
             is_verified=not self.marks.wants_record,
             marked=self.marks.own,
@@ -634,14 +655,12 @@ class Deployer:
             for node, report in (*self._introductions.items(), (state.node, reports[state.node]))
             if report.term == state.term and report.surroundings is not None and state.membership.member(node)
         }
-        elsewhere = (
-            node for node, report in introductions.items() if report.surroundings != self._surroundings
-        )
         codes = {node: each.code for node, each in introductions.items() if each.code is not None}
-        has_acknowledged = standby is None and self._replica.may.vouch
+        self._outrank(
+            {node for node, each in introductions.items() if each.surroundings != self._surroundings}
+        )
         self._raft.constrain(
             promotable_standbys=self._promotable_standbys(reports) if len(reports) > 1 else frozenset(),
-            other_surroundings=frozenset(elsewhere if has_acknowledged else ()),
             heirs=self._heirs(codes),
         )
         # The leader decides only once it knows the code in force at the end of its log.
@@ -674,6 +693,21 @@ class Deployer:
         """Whether this standby was elected right after crossing, so that its own class is about to take over."""
         at, state = None if self.standby is None else self.standby.crossed, self._state
         return at is not None and at.term < state.term == state.log.term_at(at.index + 1)
+
+    def _outrank(self, elsewhere: set[NodeId]) -> None:
+        """Keep the followers in other surroundings from outvoting this leader, once a quorum has confirmed its state.
+
+        Until then the leader may itself have computed something else than the node that acknowledged the commands.
+        """
+        confirmed = self.marks.confirmed
+        if confirmed is None and elsewhere and (self._state.term, elsewhere) != self._marked_for:
+            self._marked_for = self._state.term, elsewhere
+            self.marks.request()
+        outranks = confirmed is not None and self.standby is None and self._replica.may.vouch
+        self._raft.constrain(
+            other_surroundings=frozenset(elsewhere if outranks else ()),
+            is_state_confirmed=confirmed is not None and confirmed.state is not None,
+        )
 
     def _heirs(self, codes: dict[NodeId, Code]) -> frozenset[NodeId] | None:
         """Return the members that could serve without this leader, or None if it need not care.

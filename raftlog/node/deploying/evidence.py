@@ -58,6 +58,11 @@ def acknowledged_to(reports: Reports) -> Index:
     return max(evidence_in(report).results_known_to for report in reports.values())
 
 
+def best_witness(reports: Reports) -> NodeId:
+    """Return the node that knows most of what was acknowledged, and can best reproduce it with the old release."""
+    return max(sorted(reports), key=lambda node: evidence_in(reports[node]).results_known_to)
+
+
 def is_complete(reports: Reports, voters: Collection[NodeId]) -> bool:
     """Return whether no voter can have acknowledged an entry after `acknowledged_to`."""
     return all(node in reports and evidence_in(reports[node]).is_complete for node in voters)

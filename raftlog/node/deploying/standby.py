@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from raftlog.core.deployment import (
+    RELEASE,
     Code,
     Crossing,
     Deployment,
@@ -22,11 +23,12 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import discard_machine
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, Progress, Setup
+from raftlog.machine.taking_over.old_state import Progress, Setup
 from raftlog.machine.taking_over.takeover import TakenOver
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.conditions import Notice
@@ -173,8 +175,8 @@ class Standby:
         self._drops_helper = False
         self._has_deferred = False
         """Whether the standby has once left a crossing without the old code to a node that knows more."""
-        self._notices: dict[Notice, str] = {}
-        """What operators should know of the last crossing, once its switch is in the log."""
+        self._dropped = ""
+        """A warning about what the last crossing has dropped from the state."""
 
     # -- for the deployer
 
@@ -343,7 +345,11 @@ class Standby:
             helper = await self._codes.open(setup)
         try:
             if self._base is not None:
-                await helper.restore(self._context.wal.snapshots.stream(self._base))
+                # What the old code loses in another environment, no comparison with the new code would show.
+                changes = set() if code is None or helper.code is None else helper.code.differences(code)
+                await helper.restore(
+                    self._context.wal.snapshots.stream(self._base), bool(changes - {RELEASE})
+                )
         except BaseException:
             helper.close()
             raise
@@ -540,7 +546,7 @@ class Standby:
             await self._cross(crossing, replay)
         except OldCodeUnusable as error:
             self.cannot_cross, self.stage, self.has_unproved_replay = crossing.at, Stage.FAILED, True
-            member = self._state.membership.member(self._state.node)
+            member = self._state.membership.member(crossing.witness or self._state.node)
             self._fail(
                 f"no node can run the code in force ({why_no_state}), and a replay with the new code is not known to "
                 f"give what was acknowledged: {error}. To keep that, start {(member and member.name) or 'this node'} "
@@ -602,7 +608,7 @@ class Standby:
 
     async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
         """Get the state at the mark into a snapshot and into the own class. Without `replay`, it is the base."""
-        self.cannot_cross, self._notices, taken = None, {}, None
+        self.cannot_cross, self._dropped, taken = None, "", None
         doubt = "" if replay is None or self.why_no_state else self._describe_doubt(crossing, replay)
         # Without the old code, only the earlier base has what the new code drops.
         written_by_old_code = self._base if self.why_no_state else None
@@ -612,7 +618,13 @@ class Standby:
         async def restore(pieces: AsyncIterator[bytes | SharedFile]) -> bool:
             nonlocal taken
             taken = await self._take_over(pieces)
-            return taken is not None and await self._agrees_with_leader(crossing, replay)
+            if taken is None or not await self._agrees_with_leader(crossing, replay):
+                return False
+            if doubt:  # once the state is stored, it counts as verified, even if no switch follows
+                self._on_event(doubt, WARNING)
+                self._replica.replay.add_notice(Notice.STATE_UNVERIFIED, doubt)
+                await self._context.wal.results.sync()
+            return True
 
         try:
             if replay is None or replay.index == self._base_index:
@@ -623,10 +635,9 @@ class Standby:
             if has_crossed and taken is not None:
                 old = written_by_old_code or self._base
                 assert old is not None, "a crossing leaves a base"
-                dropped = await self._takeover.keep_dropped(taken, old)
-                self._notices = {Notice.VALUES_DROPPED: dropped, Notice.STATE_UNVERIFIED: doubt}
-                for sentence in filter(None, self._notices.values()):
-                    self._on_event(sentence, WARNING)
+                self._dropped = await self._takeover.keep_dropped(taken, old)
+                if self._dropped:
+                    self._on_event(self._dropped, WARNING)
                 self.crossed, self._crossed_state = crossing.at, taken.state
         except _Unproved:
             raise  # a snapshot of the leader's may yet come in time
@@ -717,11 +728,10 @@ class Standby:
         if code is None or not self._applier.gate.may_run(code):
             self._discard(state)
             return False
-        for name, sentence in self._notices.items() if state is not None else ():
-            if sentence:
-                self._replica.replay.add_notice(name, sentence)
-                with first_run(self._replica.raft.leads):
-                    show(f"warning: {sentence}\n")
+        if self._dropped and state is not None:
+            self._replica.replay.add_notice(Notice.VALUES_DROPPED, self._dropped)
+            with first_run(self._replica.raft.leads):
+                show(f"warning: {self._dropped}\n")
         self._on_own_turn(base, state if state is not None and state.at == base.meta.last else None)
         return True
 

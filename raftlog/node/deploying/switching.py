@@ -32,6 +32,7 @@ from raftlog.node.deploying.evidence import (
     Reports,
     Verdict,
     acknowledged_to,
+    best_witness,
     evidence_in,
     is_complete,
     judge_replay,
@@ -187,7 +188,11 @@ class Switching:
 
     def _begin_if_due(self, in_force: Code, reports: Reports, now: Micros) -> None:
         """Begin a crossing from the leader's own state, if a quorum is ready for other code."""
-        candidate = choose_code(in_force, reports, self._state.membership.quorum)
+        # A standby with the code in force is only behind.
+        offers = {
+            node: each for node, each in reports.items() if not (each.code and each.code.may_run(in_force))
+        }
+        candidate = choose_code(in_force, offers, self._state.membership.quorum)
         if (
             candidate
             and self._has_quorum(candidate)
@@ -244,7 +249,7 @@ class Switching:
             self.is_stuck = not any(report.stage is Stage.PREPARING for report in offers.values())
         elif objectors or (verdict.absent and not self._needs_agreement):
             self.is_stuck, self.doubt = True, self._describe_doubt(verdict)
-            self.waits_for = self._describe_remedy(verdict)
+            self.waits_for = self._describe_remedy(verdict, best_witness(reports))
         else:
             self._begin(candidate, reports, now, is_orphaned=is_orphaned)
 
@@ -324,6 +329,7 @@ class Switching:
             self.crossing = msgspec.structs.replace(
                 self.crossing,
                 acknowledged_to=known_to,
+                witness=best_witness(reports),
                 is_complete=is_complete(reports, self._voters_since(known_to)),
             )
         self._raft.constrain(holds_log=True)
@@ -420,8 +426,8 @@ class Switching:
         absent = self._names(verdict.absent) or "a removed node"
         return f"{absent} may have acknowledged commands whose replay in this release nobody has verified"
 
-    def _describe_remedy(self, verdict: Verdict) -> str:
-        node = self._names([*verdict.objectors, self._state.node][:1])
+    def _describe_remedy(self, verdict: Verdict, witness: NodeId) -> str:
+        node = self._names([witness])
         absent = "" if verdict.objectors else self._names(verdict.absent)
         return (
             f"a state that is known to be right: {self.doubt}. To keep what was acknowledged, "

@@ -22,7 +22,7 @@ from raftlog.core.deployment import (
     record_in,
 )
 from raftlog.core.entry import Entry, EntryKind
-from raftlog.core.ids import EntryId, Index, Micros, NodeId
+from raftlog.core.ids import EntryId, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Proposed
@@ -93,6 +93,8 @@ class Marks:
         """This replica's digests at a mark of the current term that has no record yet."""
         self.pending: EntryId | None = None
         """The mark that this node has appended, and has not followed with a record."""
+        self._confirmed: tuple[Term, Marked] | None = None
+        self._is_wanted = False
         self._deadline: Micros = 0
         self._asked_again_at: Micros = 0
         self._changed_at: Micros | None = None
@@ -216,6 +218,15 @@ class Marks:
 
     # -- on the leader
 
+    @property
+    def confirmed(self) -> Marked | None:
+        """The last digests of this leader that a quorum has shared in the current term."""
+        return self._confirmed[1] if self._confirmed and self._confirmed[0] == self._state.term else None
+
+    def request(self) -> None:
+        """Append a mark soon."""
+        self._is_wanted = True
+
     def append_mark(self, now: Micros) -> EntryId | None:
         """Append a mark, and return its id; None if the leader is handing over."""
         if not isinstance(outcome := self._raft.propose_no_op(MARK, now), Proposed):
@@ -242,7 +253,8 @@ class Marks:
         is_due = self._changed_at is not None and now >= self._changed_at + interval
         # A replica that is still unverified after a record has stopped, or will say so before the next is due.
         is_asked = now >= self._asked_again_at and not all(each.is_verified for each in reports.values())
-        if is_due or is_asked:
+        if is_due or is_asked or self._is_wanted:
+            self._is_wanted = False
             self._asked_again_at = now + self._state.settings.election_timeout
             self.append_mark(now)
 
@@ -250,7 +262,7 @@ class Marks:
         """Return the digests to record at a mark, or None to wait for more reports.
 
         A digest needs a quorum, or else no dissent among the verified replicas that have reported. The leader has
-        acknowledged its results, so a helper or a replica in other surroundings cannot dissent.
+        acknowledged its results, so neither a helper nor a replica that it outranks can dissent.
         """
         found = {
             node: report.marked
@@ -260,6 +272,7 @@ class Marks:
         if (own := found.get(self._state.node)) is None:
             return Marked(index) if now >= self._deadline else None
         if self._state.membership.quorum.agrees(lambda node: found.get(node) == own):
+            self._confirmed = self._state.term, own
             return own
         silent = {peer.id for peer in self._raft.role.peers if peer.silent}
         awaited = (node for node in self._state.membership.voters if node not in found and node not in silent)
@@ -267,7 +280,8 @@ class Marks:
             return None
         trusted = [marked for node, marked in found.items() if reports[node].is_verified]
         if reports[self._state.node].is_verified:
-            outranked = self._state.constraints.other_surroundings
+            constraints = self._state.constraints
+            outranked = constraints.other_surroundings if constraints.is_state_confirmed else frozenset()
             trusted = [
                 marked
                 for node, marked in found.items()

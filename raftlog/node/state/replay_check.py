@@ -90,7 +90,9 @@ class ReplayCheck:
                 has_stopped=True,
                 notices=(),
             )
-        self._header = header = records.header
+        self._is_complete = records.header.has_stopped
+        """Whether the replica is known to have shown no outcome after its snapshot and its records."""
+        self._header = header = records.header = msgspec.structs.replace(records.header, has_stopped=False)
         applier.gate.checks_digests_after = max(applier.gate.checks_digests_after, header.accepted_to)
         applier.gate.first_environment = header.first_environment
         self._records_at_start = msgspec.structs.replace(records, frames=[*records.frames])
@@ -198,7 +200,7 @@ class ReplayCheck:
         return Evidence(
             max(snapshot, self._recorded_to),
             max(snapshot, *states, self.last_state[0] if self.last_state else 0),
-            is_complete=self._header.has_stopped,
+            is_complete=self._is_complete,
         )
 
     def snapshot_that_helps(self, in_force: Deployment | None, *, has_diverged: bool) -> Index:
@@ -227,7 +229,12 @@ class ReplayCheck:
 
     def on_clean_stop(self) -> None:
         """Note that the replica has a snapshot of all that it has applied, and applies no more."""
-        self._keep(has_stopped=True)
+        self._is_complete = True
+
+    def close(self) -> None:
+        """Tell the next start whether anything may be missing. The node stops without an error."""
+        if self._is_complete and self._applier.gate.code.id:
+            self._keep(has_stopped=True)
 
     def add_notice(self, name: Notice, sentence: str) -> None:
         """Show a notice, also after restarts, until an operator acknowledges it."""
@@ -240,8 +247,7 @@ class ReplayCheck:
 
     def record(self, entries: Sequence[Applied]) -> None:
         """Record applied entries. Call this before their results are sent, but only once the state is confirmed."""
-        if self._header.has_stopped:
-            self._keep(has_stopped=False)
+        self._is_complete = False
         if self.is_enabled and entries[-1].entry.index > self._recorded_to:
             records = [
                 record_of(

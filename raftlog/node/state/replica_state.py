@@ -215,6 +215,7 @@ class ReplicaState:
     def record_final_state(self) -> None:
         """Record the state of a node that stops without an error."""
         self._recorder.close()
+        self.replay.close()
 
     def close(self) -> None:
         """Interrupt the running call, and reject the results that wait."""
@@ -444,8 +445,9 @@ class ReplicaState:
         ):
             return
         queue.is_frozen = True
-        self.raft.allow_leading(False, "it is stopping", self.context.clock.monotonic())
-        self.context.schedule_full_run()
+        if len(self.raft.state.membership.quorum.voters) > 1:
+            self.raft.allow_leading(False, "it is stopping", self.context.clock.monotonic())
+            self.context.schedule_full_run()
         schedule.abort()  # a snapshot of an earlier state would only delay this one
         while not (queue.is_between_entries and not schedule.progress.writing):
             if self._is_unsavable:

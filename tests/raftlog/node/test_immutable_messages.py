@@ -31,7 +31,8 @@ def why_mutable(kind: Any) -> str | None:
         fields = kind.__struct_fields__
     elif (fields := getattr(kind, "_fields", ())) == ():  # a NamedTuple has some
         return f"{kind} is no value"
-    found = (why_mutable(hint) for name, hint in get_type_hints(kind).items() if name in fields)
+    hints = (hint for name, hint in get_type_hints(kind).items() if name in fields)
+    found = (why_mutable(hint) for hint in hints if hint != kind | None)  # a type may contain itself
     return next((f"{kind.__name__}: {reason}" for reason in found if reason), None)
 
 

@@ -5,9 +5,10 @@ import pytest
 from raftlog import CheckFailed, Machine, Table, check_upgrade, command, encode_call
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.key_routes import keys_in_state
 from raftlog.machine.taking_over.losses import NameReplaced
-from raftlog.machine.taking_over.old_state import OldCodeUnusable, Setup
+from raftlog.machine.taking_over.old_state import Setup
 from raftlog.upgrade.flatten import state_leaves
 from raftlog.upgrade.helper import HelperProcess, HelperState
 from raftlog.upgrade.replay import Replayer

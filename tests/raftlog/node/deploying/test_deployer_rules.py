@@ -19,6 +19,7 @@ from raftlog.core.deployment import (
     Stage,
     Switch,
     encode_record,
+    record_in,
 )
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import EntryId
@@ -57,7 +58,7 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     replica = Mock(raft=raft, applier=applier, context=context, applied=last, marks=Mock(surroundings=()))
     replica.standings, replica.may = standings_of(*(each is standing for each in Standing))
     replica.apply_queue.applied, replica.is_to_be_replaced, replica.marks.has_no_past = last, False, False
-    replica.evidence.return_value = Evidence()
+    replica.evidence.return_value, replica.why_fenced = Evidence(), ""
     deployer = Deployer(replica, Mock(), Fake(last=last), lambda *_: None, replica.abandon_proposals)
     if code is OTHER:
         deployer.stand_by(None, code, deployment)
@@ -140,7 +141,10 @@ def test_a_standby_prepares_a_switch_only_for_the_mark_that_it_has_crossed():
         deployer.standby.crossed = crossed
         deployer.receive(2, CodeNotice(0, term, None, crossing))
         deployer.run(0)
-        switch = crossing.at, encode_record(Switch(crossing.marked, (), OWN, stored_names(Till)))
+        switch = crossing.at, deployer._switch_to(OWN, crossing)
+        logged = record_in(Fake(kind=EntryKind.NO_OP, payload=switch[1]))
+        assert (logged.marked, logged.code) == (crossing.marked, OWN)
+        assert set(stored_names(Till)) <= set(logged.names)
         expected = switch if (crossed, term) == (crossing.at, 2) else None
         assert replica.raft.state.constraints == Constraints(holds_version=True, prepared_switch=expected)
 

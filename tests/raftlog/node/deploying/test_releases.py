@@ -19,8 +19,10 @@ from raftlog.core.membership_change import AddLearner
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
 from raftlog.node.conditions import Notice
+from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
 from raftlog.testing.network import NetworkConditions
+from raftlog.testing.server import SimPorts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.node.deploying.support import deployer_of, wait_until_in_force, wait_until_ready
 from tests.raftlog.node.state.support import stop
@@ -95,7 +97,8 @@ shop_test = simulated(_run_shop, provided=1)
 
 async def start(host, rate, **environment) -> None:
     """Start a host whose library computes `rate`. By default raftlog sees that as the library's version."""
-    host.codes.environment = environment or ({"money": str(rate)} if rate != 1 else {})
+    items = environment or {"money": str(rate) if rate != 1 else ""}
+    host.codes.environment = {name: value for name, value in items.items() if value}
     token = RATE.set(rate)
     await host.start()
     RATE.reset(token)
@@ -196,9 +199,7 @@ def test_replays_never_outrank_the_node_that_ran_the_commands(method, is_named, 
     @shop_test()
     async def scenario(world):
         canary, second, leader = hosts = leader_last(world)
-        world.machine, environment = Edited, {"money": "2"} if is_named else {"other": ""}
-        if not is_named:  # the helpers seem to have the old environment
-            canary.codes._on_host = second.codes._on_host = leader.codes._on_host = lambda code: code
+        world.machine, environment = Edited, {"money": "2" if is_named else ""}
         await deploy(canary, 2, **environment)
         await second.stop()
         await place(world, 1, method)
@@ -356,7 +357,7 @@ async def test_hosts_that_differ_for_good_fail_over_with_a_warning_until_they_ar
     for host in world.hosts:
         await deploy(host, 1, money="2")
     await until(lambda: not any(deployer_of(host).deployment.code.per_host for host in world.hosts), 30)
-    assert not any("holds commands" in line for line in world.log)
+    assert not [line for line in world.log if "holds commands" in line], "\n".join(world.log)
     assert not notices(world, Notice.HOST_DIFFERS)
     await world.stop()
 
@@ -369,6 +370,7 @@ async def test_hosts_that_differ_for_good_do_not_outvote_their_leader(unused, me
     *followers, leader = leader_last(world)
     for host in followers:
         await deploy(host, 2, money=host.name)
+    await asyncio.sleep(1)
     await place(world, 1, method)
     node_of(leader).replica(0).raft.compare_states(world.clock.monotonic())
     await until(lambda: all(machine_of(host).totals == {1: 1} for host in world.hosts), 20)
@@ -425,16 +427,125 @@ async def test_the_only_voter_hands_its_state_to_a_replacement_with_another_rele
     assert (await old.death()).subgroup(Removed)
 
 
+@pytest.mark.parametrize("pause", [2, 75], ids=["at once", "after a mark"])
+@shop_test(nodes=1)
+async def test_a_new_leader_does_not_impose_a_state_that_no_result_has_shown(unused, pause):
+    world = await form(unused)
+    await wait_until_in_force(*world.hosts)
+    odd, _, leader = leader_last(world)
+    await deploy(odd, 2, money=odd.name)
+    await place(world, 1, Shop.place_quietly)
+    assert machine_of(leader).totals == {1: 1}
+    await node_of(leader).transfer(0, odd.id)
+    await asyncio.sleep(pause)
+    node_of(odd).replica(0).raft.compare_states(world.clock.monotonic())
+    await asyncio.sleep(10)
+    found = [dict(machine_of(host).totals) for host in world.hosts], problems(world)
+    await world.stop()
+    assert found == ([{1: 1}] * 3, "  ")
+
+
+@pytest.mark.parametrize("keeps_sources", [True, False])
+@shop_test(nodes=1)
+async def test_a_power_failure_is_not_taken_for_the_clean_stop_before_it(world, keeps_sources):
+    (host,) = world.hosts
+    await place(world, 0)
+    await deploy(host, 1)
+    async with client_of(world, "buyer", deadline=1) as client:
+        assert await client.call(Shop.place, 1) == 1
+        await host.crash()
+    world.machine = Edited
+    if not keeps_sources:
+        host.codes.stored.clear()
+    await start(host, 2)
+    await asyncio.sleep(10)
+    assert problems(world) or notices(world, Notice.STATE_UNVERIFIED) or (await totals(world))[1] == 1
+
+
+@pytest.mark.parametrize("rate", [1, 2])
+@shop_test(machine=SelfSaving, nodes=1)
+async def test_a_crossing_that_is_cut_short_keeps_its_doubt(world, rate):
+    (host,) = world.hosts
+    await place(world, 1, Shop.place_quietly)
+    await stop(host, "kill")
+    with patch.object(Switching, "append_switch"):
+        await start(host, 2)
+        await until(lambda: (standby := deployer_of(host).standby) and standby.crossed, 30)
+        await stop(host, "kill")
+    await start(host, rate)
+    assert await totals(world) == {1: 1} or notices(world, Notice.STATE_UNVERIFIED)
+
+
+@shop_test(nodes=1)
+async def test_a_busy_new_leader_does_not_impose_what_it_has_computed_as_a_follower(unused):
+    world = await form(unused)
+    await wait_until_in_force(*world.hosts)
+    odd, other, leader = leader_last(world)
+    await deploy(odd, 2, money=odd.name)
+    node_of(other).replica(0).raft.allow_leading(False, "it loses the election", world.clock.monotonic())
+    await asyncio.sleep(1)
+
+    async def load(client):
+        while True:
+            with suppress(CallFailed, CallUnknown):
+                await client.call(Shop.place_quietly, 0)
+
+    async with client_of(world, "buyer", deadline=30) as client:
+        loading = asyncio.create_task(load(client))
+        await asyncio.sleep(0.05)
+        assert await client.call(Shop.place, 1) == 1
+        await leader.stop()
+        await until(lambda: node_of(odd).status().role == "leader", 10)
+        await asyncio.sleep(0.3)
+        loading.cancel()
+    await start(leader, 1, money=leader.name)
+    await asyncio.sleep(15)
+    served = await totals(world)
+    await world.stop()
+    assert served[1] == 1
+
+
+@shop_test()
+async def test_a_variable_that_changes_node_by_node_does_not_outvote_the_leader(world):
+    *followers, leader = leader_last(world)
+    for host in followers:
+        with patch.object(SimPorts, "surroundings", lambda *_: {"the environment variable RATE": "#2"}):
+            await host.stop()
+            await start(host, 2, money="")
+        await wait_until_ready(host)
+    assert await place(world, 1) == 1
+    await until(lambda: all(machine_of(host).totals == {1: 1} for host in world.hosts), 20)
+    assert leader_of(world) is leader
+
+
+class Emptied(Machine):
+    name = "Shop"
+
+
+@pytest.mark.parametrize("is_renamed", [True, False])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_library_that_changes_a_stored_type_loses_nothing_unnoticed(nodes, is_renamed):
+    @shop_test(nodes=nodes)
+    async def scenario(world):
+        await place(world, 1)
+        await asyncio.gather(*(host.stop() for host in world.hosts))
+        world.machine = Renamed if is_renamed else Emptied
+        for host in world.hosts:  # the old sources get the library's new type too
+            host.codes.stored = dict.fromkeys(host.codes.stored, world.machine)
+            await start(host, 2)
+        await asyncio.sleep(20)
+        assert "totals" in (problems(world) if is_renamed else notices(world, Notice.VALUES_DROPPED)[0])
+        assert all(node_of(host).serving for host in world.hosts) != is_renamed
+
+    scenario()
+
+
 class Renamed(Machine):
     name = "Shop"
     sums: dict[int, int]
 
     def __init__(self) -> None:
         self.sums = {}
-
-
-class Emptied(Machine):
-    name = "Shop"
 
 
 @pytest.mark.parametrize("machine", [Renamed, Emptied])

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from raftlog import Context, Machine, command
 from raftlog.admin import Refused
 from raftlog.core.deployment import MARK, Record, Stage, encode_record
-from raftlog.machine.taking_over.old_state import OldCodeUnusable
+from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.codes import LocalHelper
 from raftlog.node.deploying.standby import Standby

@@ -70,10 +70,11 @@ def due_crossing(leader, reports):
     is_best = own.stage is Stage.RUNS or (has_heard_all and not having(votes, stage=Stage.RUNS))
     may_begin = is_orphaned or (is_best and own.has_state and own.code != IN_FORCE)
     known_to = None if own.stage is Stage.RUNS else 0
-    for code in (NEW, OTHER, IN_FORCE):
+    for code in (NEW, OTHER) if own.stage is Stage.RUNS else (NEW, OTHER, IN_FORCE):
         voters = having(votes, code=code) & (ready | having(votes, stage=Stage.OUTDATED))
         if may_begin and voters & ready and leader.is_quorum(voters) and not leader.state.membership.joint:
-            return Crossing(leader.last, code, is_orphaned=is_orphaned, acknowledged_to=known_to), voters
+            witness = None if known_to is None else 1
+            return Crossing(leader.last, code, None, False, is_orphaned, known_to, witness), voters
     return None, set()
 
 

@@ -108,7 +108,8 @@ def due_digests(leader, reports, index, *, is_late):
     heard = {node for node in votes if reports[node].is_verified}
     if reports.get(1) and reports[1].is_verified:
         helpers = {node for node in votes if reports[node].stage is not Stage.RUNS}
-        heard -= helpers | leader.state.constraints.other_surroundings
+        constraints = leader.state.constraints
+        heard -= helpers | (constraints.other_surroundings if constraints.is_state_confirmed else set())
     opinions = {votes[node] for node in heard} or {*votes.values()}
     for common in (opinions, {Marked(index, each.results) for each in opinions}):
         if len(common) == 1 and 1 in votes:
@@ -130,7 +131,10 @@ def test_a_record_has_only_digests_with_a_quorum_or_without_dissent():
             reports[node] = CodeReport(
                 0, 2, None, stage, not lacks_state, is_verified=random.random() < 0.6, marked=marked
             )
-        leader.state.constraints = Constraints(other_surroundings=frozenset(random.sample(range(2, 12), 2)))
+        leader.state.constraints = Constraints(
+            other_surroundings=frozenset(random.sample(range(2, 12), 2)),
+            is_state_confirmed=random.random() < 0.8,
+        )
         leader.state.term, now = random.choice((2, 2, 2, 4)), random.choice((1, MARK_INTERVAL))
         due = leader.state.term == 2 and due_digests(leader, reports, index, is_late=now > 1)
         for _ in range(2):
