@@ -18,7 +18,7 @@ from raftlog.admin.values import (
     SourceFile,
 )
 from raftlog.core.deployment import Code as ClassCode
-from raftlog.core.digests import UNKNOWN_ORIGIN
+from raftlog.core.digests import STANDBY_CODE, UNKNOWN_ORIGIN
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.membership import encode_membership
@@ -106,8 +106,9 @@ class ArchiveService:
             return response
         entries = await _read_entries(node, group, request.first, response.applied)
         # Send a digest only if our state is not suspected of diverging, and was not replaced while we read the
-        # entries.
-        is_trusted = state.origin == response.origin and replica.state.may.vouch
+        # entries. A standby's replay may have run with other code or libraries.
+        is_own = state.origin == response.origin and state.origin.code != STANDBY_CODE
+        is_trusted = is_own and replica.state.may.vouch
         digest = state.digests.at(entries[-1].index) if is_trusted else None
         return msgspec.structs.replace(response, entries=msgspec.msgpack.encode(entries), digest=digest or 0)
 

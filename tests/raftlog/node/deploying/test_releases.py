@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from raftlog import CallFailed, CallUnknown, Machine, command, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
+from raftlog.admin.values import LogRequest
 from raftlog.core.deployment import RELEASE, Stage
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.roles.follower import Follower
@@ -21,6 +22,7 @@ from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
+from raftlog.server.archive_service import ArchiveService
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -639,3 +641,18 @@ def test_random_releases_and_kills_keep_every_acknowledged_result(seed):
         assert all(acknowledged.items() <= machine_of(host).totals.items() for host in world.hosts)
 
     scenario()
+
+
+@shop_test()
+async def test_an_archive_gets_no_digest_of_a_standbys_replay(world):
+    canary, _, leader = leader_last(world)
+    await deploy(canary, 1, money="2")
+    await place(world, 1)
+    await asyncio.sleep(0.5)
+
+    async def digest_from(host) -> int:
+        node = node_of(host)
+        request = LogRequest(node.cluster_id, 0, node.replica(0).raft.state.applied, linearizable=False)
+        return (await ArchiveService(lambda group: node, host.archives, None).read_log(request)).digest
+
+    assert (bool(await digest_from(leader)), await digest_from(canary)) == (True, 0)
