@@ -1,6 +1,7 @@
 """`Standby`: what a replica does while its node's code is not in force."""
 
 import asyncio
+from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -25,6 +26,7 @@ from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.event import Emitted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import discard_machine
@@ -75,6 +77,8 @@ class _Replay:
         """The code of the next entry, once the helper has refused that entry."""
         self.is_exact = True
         """Whether the helper has run all entries with their own sources and environment."""
+        self.withheld = deque[tuple[Index, Sequence[Emitted], int]]()
+        """The index, the events and their size, for each entry whose results have yet to be verified."""
         self._last_command: Index = 0
         self.results_to = self.state_to = self.index
         """The indexes up to which a snapshot, the node's own records or the log's digests vouch for the replay."""
@@ -395,7 +399,9 @@ class Standby:
             self._check(replay, entry, progress, entry.index - entries[0].index)
             replay.meta = SnapshotMeta(entry.id, self._state.membership_at(entry.index), entry.log_time)
             replay.digest = replayed.digest
-            self._queue.publish(entry.index, replayed.emitted, replayed.emitted_size)
+            self._queue.on_followed(entry.index)
+            if self._queue.events is not None:
+                replay.withheld.append((entry.index, replayed.emitted, replayed.emitted_size))
             self._replica.report_applied(entry, replayed.digest, self._now)
         if progress.replayed and progress.deployment is not None:
             replay.run_as(progress.deployment.code)
@@ -404,6 +410,7 @@ class Standby:
             and (switch := record_in(entries[len(progress.replayed)])) is not None
         ):
             replay.confirm(switch.marked, replay.index)  # the helper compares the digests before the code
+        self._publish(replay, replay.index if replay.is_exact else replay.results_to)
         self.learn(progress.deployment)
         if progress.groups is not None:
             self._applier.adopt_group_list(progress.groups)
@@ -411,6 +418,11 @@ class Standby:
         if progress.difference:
             raise _Differs(progress.difference)
         replay.next_code = progress.next_code
+
+    def _publish(self, replay: _Replay, last: Index) -> None:
+        """Add the events up to an index to the node's stream, which never takes an event back."""
+        while replay.withheld and replay.withheld[0][0] <= last and self._queue.events is not None:
+            self._queue.events.add_events(*replay.withheld.popleft())
 
     def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:
         """Compare an entry's outcome with the node's own records. The helper has compared it with the log's."""
@@ -519,6 +531,7 @@ class Standby:
         why_no_state = self.why_no_state
         try:
             replay = self._replay = await self._open(None)
+            replay.is_exact = False
             while replay.index < crossing.at.index:
                 if self.crossing is None or self.crossing.at != crossing.at:
                     return
@@ -704,6 +717,7 @@ class Standby:
             elif not await approve(written()):
                 return False
             # The entries that the snapshot covers are never replayed, so their events must be on disk first.
+            self._publish(replay, replay.index)
             if self._queue.events is not None:
                 await self._queue.events.flush()
             manifest = self._base = await writer.commit(replay.digest)

@@ -414,11 +414,9 @@ class ApplyQueue:
             self._taken = entries[-1].index
         return entries
 
-    def publish(self, index: Index, emitted: Sequence[Emitted], size: int) -> None:
-        """Take the events of an entry that a standby's helper has applied."""
+    def on_followed(self, index: Index) -> None:
+        """Note an entry that a standby's helper has applied."""
         self._followed = index
-        if self.events is not None:
-            self.events.add_events(index, emitted, size)
 
     def await_state(self, index: Index) -> None:
         """Drop the queued entries, and stop applying until the snapshot state at `index` is installed."""

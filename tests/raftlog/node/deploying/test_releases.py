@@ -11,7 +11,7 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from raftlog import CallFailed, CallUnknown, Machine, command, query
+from raftlog import CallFailed, CallUnknown, Context, Event, Machine, command, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.values import LogRequest
@@ -19,6 +19,7 @@ from raftlog.core.deployment import RELEASE, Stage
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
+from raftlog.machine.event import BEGINNING
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
@@ -47,7 +48,11 @@ RATE = ContextVar("rate", default=1)
 """What the library of the running host computes. A node's tasks inherit the value from its start."""
 
 
-class Shop(Machine):
+class Placed(Event):
+    total: int
+
+
+class Shop(Machine, emits=[Placed]):
     totals: dict[int, int]
 
     def __init__(self) -> None:
@@ -61,6 +66,10 @@ class Shop(Machine):
     @command
     def place_quietly(self, id: int) -> None:
         self.totals[id] = RATE.get()
+
+    @command
+    def announce(self, context: Context, id: int) -> None:
+        context.emit(Placed(RATE.get()))
 
     @query
     def read(self) -> dict[int, int]:
@@ -518,6 +527,28 @@ async def test_a_variable_that_changes_node_by_node_does_not_outvote_the_leader(
     assert await place(world, 1) == 1
     await until(lambda: all(machine_of(host).totals == {1: 1} for host in world.hosts), 20)
     assert leader_of(world) is leader
+
+
+@pytest.mark.parametrize("rate", [1, 2])
+@pytest.mark.parametrize("is_reverted", [True, False])
+@shop_test()
+async def test_a_canary_keeps_no_event_that_its_helper_has_got_wrong(world, is_reverted, rate):
+    canary, *others = leader_last(world)
+    await deploy(canary, rate, money="2")
+    await place(world, 1, Shop.announce)
+    await asyncio.sleep(1)
+    await node_of(canary).replica(0).apply_queue.events.flush()
+    if is_reverted:
+        await deploy(canary, 1)
+    for host in () if is_reverted else others:
+        await deploy(host, rate, money="2")
+    await wait_until_in_force(*world.hosts)
+    async with client_of(world, "subscriber", [canary], follow=False) as client:
+        subscription = client.subscribe(Placed, start=BEGINNING)
+        while not (events := (await subscription.batch()).events):
+            pass
+        await subscription.close()
+    assert list(events) == [Placed(1)]
 
 
 class Emptied(Machine):
