@@ -618,6 +618,8 @@ class Deployer:
             notice = self._notice = None
         if self.standby is not None and notice is not None:
             self.standby.learn(notice.deployment)
+            if notice.is_served:
+                self.standby.on_served()
         report = self._own_report()
         is_waiting = report != CodeReport(state.group, state.term) or (
             notice is not None and not notice.is_served

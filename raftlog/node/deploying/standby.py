@@ -217,6 +217,11 @@ class Standby:
         """Look again at the log, at `crossing` and at `may_prepare`."""
         self._changed.set()
 
+    def on_served(self) -> None:
+        """Prepare again after a failed replay, because the leader now runs the code in force and has the state."""
+        if self.has_unproved_replay:
+            self.stage, self._failure, self.has_unproved_replay = Stage.PREPARING, "", False
+
     def drop_helper(self) -> None:
         """End the helper, whose replay must not decide a crossing."""
         self._drops_helper = True

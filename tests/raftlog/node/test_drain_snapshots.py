@@ -51,10 +51,10 @@ async def test_a_slow_last_snapshot_is_awaited_while_it_makes_progress(world):
 @till_test(nodes=1)
 async def test_a_kill_is_not_taken_for_the_clean_stop_before_it(world):
     (host,) = world.hosts
-    for how in ("term", "kill"):
+    for release, how in enumerate(("term", "unsaved", "term", "kill")):
         await pay(world)
         await stop(host, how)
-        host.codes.environment = {"money": how}
+        host.codes.environment = {"money": str(release)}
         await host.start()
         assert node_of(host).replica(0).state.evidence(0).is_complete == (how == "term")
         await wait_until_ready(host)

@@ -535,9 +535,11 @@ async def test_a_variable_that_changes_node_by_node_does_not_outvote_the_leader(
 async def test_a_canary_keeps_no_event_that_its_helper_has_got_wrong(world, is_reverted, rate):
     canary, *others = leader_last(world)
     await deploy(canary, rate, money="2")
-    await place(world, 1, Shop.announce)
-    await asyncio.sleep(1)
-    await node_of(canary).replica(0).apply_queue.events.flush()
+    stream = node_of(canary).replica(0).apply_queue.events
+    with patch.object(stream, "add_events", wraps=stream.add_events) as add_events:
+        await place(world, 1, Shop.announce)
+        await asyncio.sleep(1)
+    assert sum(len(each.args[1]) for each in add_events.mock_calls) == (rate == 1)
     if is_reverted:
         await deploy(canary, 1)
     for host in () if is_reverted else others:
@@ -549,6 +551,20 @@ async def test_a_canary_keeps_no_event_that_its_helper_has_got_wrong(world, is_r
             pass
         await subscription.close()
     assert list(events) == [Placed(1)]
+
+
+@shop_test()
+async def test_nodes_whose_replays_have_failed_take_the_state_of_the_previous_release(world):
+    await place(world, 1)
+    await asyncio.sleep(1)
+    await asyncio.gather(*(stop(host, "kill") for host in world.hosts))
+    for host in world.hosts:
+        await start(host, 2)
+    await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 30)
+    (named,) = set(re.findall(r"start (\w+) with the previous release", problems(world)))
+    await deploy(host := next(host for host in world.hosts if host.name == named), 1)
+    await wait_until_in_force(*(other for other in world.hosts if other is not host))
+    assert (await totals(world), await place(world, 2)) == ({1: 1}, 2)
 
 
 class Emptied(Machine):
