@@ -26,7 +26,8 @@ from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.key_routes import why_routes_differ
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.sharding import NotShardable, call_in, keys_of, shard_rules, why_wrong_shard
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.sharding import call_in, keys_of, shard_rules, why_wrong_shard
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of

@@ -20,7 +20,7 @@ from jepsen_like.real.releases.plan import Release
 
 
 def install(release: Release, directory: Path) -> None:
-    """Create a virtual environment with the release in a new directory."""
+    """Create a virtual environment with the release in a new directory. Programs must run in its parent."""
     venv.EnvBuilder(symlinks=True).create(directory)
     packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(directory)}))
     shared = [*site.getsitepackages(), str(Path(raftlog.__file__).parents[1])]
@@ -29,9 +29,14 @@ def install(release: Release, directory: Path) -> None:
     application = {
         "shop/__init__.py": "",
         "shop/ledger.py": _render("ledger.py.in", release),
-        "shop/fees.json": f'{{"fee": {release.data}}}\n',
         "shop/management/commands/traffic.py": _render("traffic.py.in", release),
     }
+    fees = f'{{"fee": {release.data}}}\n'
+    if release.packages_data:
+        application["shop/fees.json"] = fees
+        (directory.parent / "fees.json").unlink(missing_ok=True)
+    else:
+        (directory.parent / "fees.json").write_text(fees)
     # Like many libraries, this one is imported under another name than it is installed, and has no `__version__`.
     library = {
         "taxes/__init__.py": "",
@@ -67,14 +72,14 @@ def inherited_variables() -> dict[str, str]:
 
 def _render(template: str, release: Release) -> str:
     """Fill in a template. A line with `$mark` or `$option` is repeated for each of the release's marks or options."""
-    lines = []
+    lines, folder = [], "Path(__file__).parent" if release.packages_data else "Path()"
     for line in (files(__package__) / "application" / template).read_text().splitlines(keepends=True):
         if "$mark" in line:
             lines += [line.replace("$mark", str(mark)) for mark in release.marks]
         elif "$option" in line:
             lines += [line.replace("$option", str(option)) for option in release.options]
         else:
-            lines.append(line.replace("$code", str(release.code)))
+            lines.append(line.replace("$code", str(release.code)).replace("$folder", folder))
     return "".join(lines)
 
 

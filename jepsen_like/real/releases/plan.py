@@ -36,6 +36,14 @@ class Release(msgspec.Struct, frozen=True, kw_only=True):
     """The fields and parameters that clients may send."""
 
     @property
+    def packages_data(self) -> bool:
+        """Whether the data file is in the wheel, and not in the working directory.
+
+        Old sources that run in a later environment therefore find either a newer file or none.
+        """
+        return self.code % 2 == 0
+
+    @property
     def tariff(self) -> Tariff:
         return self.code, self.library, self.data, self.setting
 

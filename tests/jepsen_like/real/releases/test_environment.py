@@ -21,15 +21,17 @@ print(entry.tariff, entry.options, entry.mark_6, version("python-taxes"))
 @pytest.mark.medium
 @pytest.mark.real
 @pytest.mark.new_interpreters
-def test_every_part_of_a_release_reaches_the_results(tmp_path: Path) -> None:
-    release = Release(code=2, library=3, data=4, setting=5, marks=(6,), options=(7,))
-    install(release, tmp_path)
-    command = [tmp_path / "bin/python", "-c", BOOK]
+@pytest.mark.parametrize("code", [2, 7])
+def test_every_part_of_a_release_reaches_the_results(tmp_path: Path, code: int) -> None:
+    release = Release(code=code, library=3, data=4, setting=5, marks=(6,), options=(7,))
+    install(release, environment := tmp_path / "environment")
+    command = [environment / "bin/python", "-c", BOOK]
     done = subprocess.run(
         command,
-        env=variables(release, tmp_path),
+        cwd=tmp_path,
+        env=variables(release, environment),
         capture_output=True,
         text=True,
         check=False,
     )
-    assert (done.stdout, done.stderr) == ("(2, 3, 4, 5) {'parameter_7': 9} 1 3.0\n", "")
+    assert (done.stdout, done.stderr) == (f"({code}, 3, 4, 5) {{'parameter_7': 9}} 1 3.0\n", "")
