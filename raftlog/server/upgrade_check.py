@@ -530,11 +530,16 @@ class MachineCheck:
                     f"that change. In an emergency --accept-code {check.codes} starts it all the same"
                 )
 
-    def _find_misplaced(self, history: "GroupHistory", *, strict: bool = False) -> str:
-        """Name a recorded command whose key has moved. With `strict`, raise NotShardable unless all can be read."""
+    def _has_readable_key(self, history: "GroupHistory") -> bool:
+        """Return whether the class can compute the key of some recorded command."""
         for command in self._commands(history):
-            if strict:
-                keys_of(call_in(self._machine, command.body), command.body)
+            with suppress(NotShardable):
+                if keys_of(call_in(self._machine, command.body), command.body):
+                    return True
+        return False
+
+    def _find_misplaced(self, history: "GroupHistory") -> str:
+        for command in self._commands(history):
             if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
                 name = method_name_in(command.body)
                 return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
@@ -657,12 +662,13 @@ class MachineCheck:
         )
         if isinstance(session.skipped.get(skipped := (self._routing, _ROUTES)), ClassUnusable):
             # A release may have removed what the old class needs. The recorded commands still show its routes.
-            with suppress(UnusableFile, OSError, NotShardable):
-                found = await asyncio.to_thread(
-                    lambda: [self._find_misplaced(each, strict=True) for each in histories]
-                )
-                moved = next((f"{text}, so calls would miss the existing data" for text in found if text), "")
-                del session.skipped[skipped]
+            with suppress(UnusableFile, OSError):
+                if await asyncio.to_thread(any, map(self._has_readable_key, histories)):
+                    found = await asyncio.to_thread(
+                        next, filter(None, map(self._find_misplaced, histories)), ""
+                    )
+                    moved = found and f"{found}, so calls would miss the existing data"
+                    del session.skipped[skipped]
         if moved and not wal.listed.was_removed(self._routing.group):
             return _Objection(rejecting, moved, self._routing.name, moves_keys=True)
         return None

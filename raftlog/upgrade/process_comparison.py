@@ -170,6 +170,8 @@ class ProcessComparison:
                 samples.commands or len(histories) < shards or any(history.snapshot for history in histories)
             )
             return find_moved_key(self._old, self._new, samples) if has_data else ""
+        except CodeUnusable as error:
+            raise ClassUnusable(str(error)) from error
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
 

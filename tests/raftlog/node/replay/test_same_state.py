@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -38,6 +39,7 @@ async def test_a_replay_uses_the_machine_class_of_each_entry_and_omits_skipped_c
             await client.call(OldToll.stumble)
         await client.call(OldToll.spoil)
         spoilt = server.node.status().applied
+        server.node.replica(META_GROUP).state.snapshot_before_stop = AsyncMock()  # as after a crash
     of_another_leader = CommandId(EntryId(added.term + 7, added.applied), 0)
     await skip(home, CommandId(EntryId(added.term, spoilt), 0), of_another_leader)
 
