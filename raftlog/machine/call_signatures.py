@@ -30,6 +30,8 @@ _SEVERAL: Final = 2
 """Stands for the signatures of a frame that has calls of one method from several classes. No method has it."""
 _RETRY_AFTER: Final[Micros] = 100_000
 _MAX_DECLARATION_BYTES: Final = 1 << 20
+_BUILT_IN: Final = "_raftlog_"
+"""The prefix of the queries that raftlog answers for a class, such as the pages of its tables."""
 _MAX_CACHED_BYTES: Final = 4096
 _decode_declarations = msgspec.msgpack.Decoder(list[tuple[str, int]]).decode
 
@@ -137,7 +139,8 @@ class Signatures:
         return {
             name: signature
             for name, signature in declared(declarations).items()
-            if name not in self._calls or signature != self._calls[name].signature_hash
+            if not name.startswith(_BUILT_IN)
+            and (name not in self._calls or signature != self._calls[name].signature_hash)
         }
 
     def rejection(self, body: bytes, signature: int, removed: Iterable[str]) -> Result | None:

@@ -404,11 +404,6 @@ def _has_sources(machine: type[StateMachine]) -> bool:
     return own is not None and (own.name != "__main__" or _MAIN_GUARD.search(own.text) is not None)
 
 
-def can_load_again(machine: type[StateMachine]) -> bool:
-    """Return whether `load_stored_class` can be expected to find the class in its stored sources."""
-    return _has_sources(machine) and "<" not in machine.__qualname__ and machine.__module__ != "__main__"
-
-
 def read_stored_class(folder: Path) -> StoredClass:
     """Return the index of a folder of stored sources. Raises CodeUnusable."""
     try:

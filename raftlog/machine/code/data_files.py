@@ -36,10 +36,17 @@ _WRITER = re.compile(
 _COPIERS = {"copy", "copy2", "copyfile", "move", "replace", "urlretrieve"}
 _MAX_LISTED_FILES = 50
 """More files than this for one path with an unknown part count as one item, which keeps log entries small."""
+_MAX_SCANNED_MODULES = 200
+"""Of more modules, only those that mention files are scanned. Each takes 5 ms of a node's start."""
+_MENTIONS_FILES = re.compile(
+    r"""\bopen\(|__file__|\bresources\b|\.read_(text|bytes)\(|\w\.(json|[ct]sv|ya?ml|toml|txt|xml)["']"""
+)
 
 
 def data_files_of(sources: Sequence[Source]) -> dict[str, str]:
     """Return the hash of each data file, by a name that does not depend on where the modules are installed."""
+    if len(sources) > _MAX_SCANNED_MODULES:
+        sources = [each for each in sources if each.is_package or _MENTIONS_FILES.search(each.text)]
     uses = _Uses(sources)
     hashes = defaultdict[str, set[str]](set)
     for place, is_read in uses.candidates():
@@ -113,6 +120,8 @@ class _Uses:
         """Return whether a file is data. `is_certain` says that the code reads this very file."""
         if is_runtime_file(path) or _HOST_FILE.search(path) or (_CODE_FILE.search(path) and not is_certain):
             return False
+        if not _is_file(path):
+            return False
         for written in self._written:
             folder, name = os.path.split(written)
             if ANY not in name and (ANY in folder or not os.path.isabs(folder)):
@@ -128,10 +137,8 @@ class _Uses:
                 )
             if is_written:
                 return False
-        with suppress(*READ_ERRORS):
-            if (file := resource_at(path)).is_file():
-                with file.open("rb") as stream:
-                    return is_certain or stream.read(15) != b"SQLite format 3"
+        with suppress(*READ_ERRORS), resource_at(path).open("rb") as stream:
+            return is_certain or stream.read(15) != b"SQLite format 3"
         return False
 
     def _is_in_package(self, place: Place) -> bool:
@@ -176,6 +183,12 @@ class _Uses:
         if any(isinstance(function, ast.AsyncFunctionDef) for function in scope.functions):
             return
         self._read.update(read)
+
+
+def _is_file(path: str) -> bool:
+    with suppress(*READ_ERRORS):
+        return resource_at(path).is_file()
+    return False
 
 
 def _expand(place: Place) -> Iterator[Place]:

@@ -21,6 +21,8 @@ _MAX_VALUES = 64
 _MAX_DEPTH = 32
 _MAX_STEPS = 1000
 """Limits the work for one expression."""
+_MAX_NAMESAKES = 8
+"""A call passes its arguments to all functions of its name, up to this many. More would take quadratic time."""
 _MAX_LENGTH = 1024
 _JOINING = {"Path", "PurePath", "PosixPath", "str", "fspath", "abspath", "realpath", "normpath", "as_file"}
 _LEAVES = {ast.Name, ast.Load, ast.Store, ast.arg}
@@ -65,8 +67,11 @@ class PathExpressions:
             with suppress(SyntaxError, ValueError, RecursionError):
                 self._collect(parse_source(source.text), Scope(source))
         for node, scope in self.nodes:
-            if isinstance(node, ast.Call):
-                for inner in self._functions.get(name_of(node.func), ()):
+            if (
+                isinstance(node, ast.Call)
+                and len(called := self._functions.get(name_of(node.func), ())) <= _MAX_NAMESAKES
+            ):
+                for inner in called:
                     for parameter, argument in _arguments(node, inner.functions[0]).items():
                         self._assigned[inner.functions[0], parameter].append((argument, scope))
 

@@ -59,6 +59,7 @@ async def test_six_idle_groups_need_less_than_twice_the_packets_of_one(
     monkeypatch.setattr(SimTransport, "send", counted)
     assert (with_one := await packets_a_second()) <= 16, "four beats to two followers, and the answers"
     await with_idle_groups(world, 6)
+    await asyncio.sleep(3)  # followers introduce themselves to a new leader
     assert await packets_a_second() <= 1.7 * with_one
 
 

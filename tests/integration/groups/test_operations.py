@@ -157,13 +157,14 @@ async def test_no_acknowledged_write_is_lost_in_a_kill_an_upgrade_a_replacement_
             leader = max(statuses, key=lambda each: each.groups[1].role == "leader").name
             await nodes.stop(leader, kill=True)
             await goes_on()
-            for name in (leader, *(each for each in founders if each != leader)):
+            for upgraded, name in enumerate((leader, *(each for each in founders if each != leader))):
                 if name in nodes.running:
                     await nodes.stop(name)
                 await nodes.start(name, SECOND, *MACHINES)
-                await asyncio.to_thread(
-                    nodes.running[name].event, "the changed class behaves like the previous class"
-                )
+                if upgraded < 2:  # the last node may find its class in force, and then compares nothing
+                    await asyncio.to_thread(
+                        nodes.running[name].event, "the changed class behaves like the previous class"
+                    )
                 await goes_on()
             await nodes.until(lambda status: status.groups[1].does.vocabulary == 2)
 

@@ -7,6 +7,7 @@ import sqlite3
 from contextlib import closing
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from msgspec.structs import replace
@@ -33,6 +34,8 @@ async def note(directory: Path, *lines: str) -> list[str]:
     async with member(directory) as server, Client([server.advertised]) as client:
         for line in lines:
             await client.call(Notes.note, line)
+        for group in server.node.groups():  # as after a crash, the notes are in no snapshot
+            server.node.replica(group).state.snapshot_before_stop = AsyncMock()
         return await client.call(Notes.all)
 
 

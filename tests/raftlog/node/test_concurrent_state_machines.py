@@ -8,7 +8,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
-from importlib import import_module
 from typing import ClassVar
 
 import msgspec
@@ -212,7 +211,9 @@ def test_thread_locals_keep_the_values_from_an_import_on_another_thread(tmp_path
 
     def load():
         with importing_apart("rated"):
-            return import_module("rated").Rated
+            from rated import Rated
+
+            return Rated
 
     with ThreadPoolExecutor() as pool:
         rated = pool.submit(load).result()

@@ -567,6 +567,17 @@ async def test_nodes_whose_replays_have_failed_take_the_state_of_the_previous_re
     assert (await totals(world), await place(world, 2)) == ({1: 1}, 2)
 
 
+@shop_test(machine=SelfSaving)
+async def test_equal_results_do_not_prove_the_state_of_a_helper(world):
+    first, second, _ = leader_last(world)
+    await deploy(first, 2)
+    await second.stop()
+    await place(world, 1, Shop.place_quietly)
+    await deploy(second, 2)
+    await wait_until_in_force(first, second)
+    assert await totals(world) == {1: 1}
+
+
 class Emptied(Machine):
     name = "Shop"
 
