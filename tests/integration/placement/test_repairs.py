@@ -69,7 +69,7 @@ async def fence_for_good(world, host, group):
 async def halt_replay(world, host, group):
     await increment(world, group)
     await asyncio.sleep(2)
-    await host.stop()
+    await host.crash()
     with patch.dict(OUTSIDE, offset=1):
         await host.start()
         await until(lambda: host.node.has_halted_replica)
