@@ -89,6 +89,8 @@ class Notice(StrEnum):
 
 DEPLOYMENT_NOTICES = frozenset((Notice.HOST_DIFFERS, Notice.STATE_UNVERIFIED, Notice.VALUES_DROPPED))
 """The notices of nodes that work fully. The cluster's status shows them with the deployments."""
+ACKNOWLEDGED = "it has shown a notice: "
+"""Begins the text of a notice that `raftlog accept` has ended, as opposed to a difference that it has accepted."""
 
 
 class Condition(msgspec.Struct, frozen=True):

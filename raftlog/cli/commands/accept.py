@@ -8,6 +8,7 @@ from raftlog.admin import Absent, Forbidden, Operator, Refused, StatusReply, Unr
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.core.versions import RECORDS_RESULTS
+from raftlog.node.conditions import ACKNOWLEDGED
 
 
 @click.command("accept")
@@ -27,9 +28,20 @@ def command(invocation: Invocation, machine: str | None) -> None:
     Exit code 1: a node did not respond; repeat the command when it does.
     """
     rows, missing = invocation.run(lambda operator, addresses: _accept(operator, addresses, machine))
+    notices = [
+        {
+            "node": row["node"],
+            "machine": row["machine"],
+            "notice": row["difference"].removeprefix(ACKNOWLEDGED),
+        }
+        for row in rows
+        if row["difference"].startswith(ACKNOWLEDGED)
+    ]
+    rows = [row for row in rows if not row["difference"].startswith(ACKNOWLEDGED)]
     lines = [f"{row['node']}: accepted that {row['difference']} ({row['machine']})" for row in rows]
+    lines += [f"{row['node']}: no longer shows that {row['notice']} ({row['machine']})" for row in notices]
     invocation.report(
-        {"accepted": rows, "missing": missing},
+        {"accepted": rows, "acknowledged": notices, "missing": missing},
         *(lines or ["no node has a difference to accept"]),
         failed=CommandFailed("; ".join(missing)) if missing else None,
     )

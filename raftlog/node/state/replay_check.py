@@ -17,7 +17,7 @@ from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
-from raftlog.node.conditions import Condition, Notice, Problem
+from raftlog.node.conditions import ACKNOWLEDGED, Condition, Notice, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
@@ -452,4 +452,4 @@ class ReplayCheck:
             self._queue.resume(rebuild=True)
         if notices := self._header.notices:
             self._keep(notices=())
-        return [*accepted, *(sentence for _, sentence in notices)]
+        return [*accepted, *(ACKNOWLEDGED + sentence for _, sentence in notices)]
