@@ -110,14 +110,18 @@ async def test_a_change_is_named_and_can_be_undone_or_accepted(tmp_path, till, m
 
         (tmp_path / "fee.txt").write_text("5")
         with pytest.raises(ClusterFailed, match=r"Changed since: the file fee\.txt\."):
-            await restart(cluster, signal.SIGTERM)
+            await restart(cluster)
         for node in cluster.members:
-            with pytest.raises(ClusterFailed, match="replay differs"):
+            with pytest.raises(ClusterFailed, match="no node can run the code in force"):
                 await cluster.until_serving([node], seconds=SECONDS)
         accepted = await raftlog(cluster, "accept", "--json")
         assert accepted.returncode == 0, accepted.stderr
         assert sorted(row["node"] for row in json.loads(accepted.stdout)["accepted"]) == ["n1", "n2", "n3"]
         await cluster.until_serving(seconds=SECONDS)
+        assert await call(cluster, till.read) == 25
+
+        (tmp_path / "fee.txt").write_text("9")
+        await restart(cluster, signal.SIGTERM)  # a clean stop leaves nothing to replay
         assert await call(cluster, till.read) == 25
 
 
@@ -138,6 +142,9 @@ async def test_a_salvage_in_other_surroundings_warns(tmp_path, till, monkeypatch
     async with LocalCluster(tmp_path / "c", nodes=1, machine="changing_till:Till") as cluster:
         await cluster.until_serving(seconds=SECONDS)
         await call(cluster, till.sell, 10)
+        (node,) = cluster.members
+        cluster.kill(node, signal.SIGKILL)  # so that the salvage has a command to replay
+        await cluster.gone(node)
     for rate, count in (("2", 0), ("3", 1)):
         monkeypatch.setenv("TILL_RATE", rate)
         disk, warnings = LocalDisk(source := tmp_path / "c" / "n1", read_only=True), []

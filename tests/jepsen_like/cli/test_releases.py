@@ -27,7 +27,7 @@ def rehearse(directory: Path, *flags: str) -> dict[str, int]:
 
 
 def test_releases_with_clean_stops_need_no_manual_step(tmp_path: Path) -> None:
-    tally = rehearse(tmp_path, "--count", "8", "--seed", "1")
+    tally = rehearse(tmp_path, "--count", "8", "--seed", "2")  # a seed whose plan has every change
     assert all(tally[f"method {method}"] == 2 for method in get_args(Method))
     assert all(tally[f"change {change}"] for change in get_args(Change))
 

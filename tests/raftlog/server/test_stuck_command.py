@@ -25,6 +25,8 @@ async def test_a_command_that_never_ends_is_named_and_can_be_removed_from_the_lo
     stuck = str(told.value).split("command ")[1].split()[0]
     assert (await skip(tmp_path, "1.0")).error.startswith("entry 1 has no commands")
     assert f"{stuck}  spin" in (await skip(tmp_path, stuck)).out
+    assert (await skip(tmp_path, stuck, "--undo")).out.startswith("no command is skipped")
+    assert f"{stuck}  spin" in (await skip(tmp_path, stuck)).out
     async with member(tmp_path, Spinning) as server, Client([server.advertised], deadline=30) as client:
         assert await client.call(Spinning.add) == 2
-    assert (await skip(tmp_path, stuck, "--undo")).out.startswith("no command is skipped")
+    assert "is behind the snapshot" in (await skip(tmp_path, stuck, "--undo")).error
