@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from raftlog.core.ids import GroupId
+from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.node.context import NodeContext
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
 from raftlog.node.replica import Replica, Replicas
@@ -54,8 +54,27 @@ class Drain:
             self._on_event("timed out waiting for pending requests", {"grace_seconds": grace})
         await self._take_last_snapshots()
 
+    def _has_unbuilt_child(self, parent: Replica) -> bool:
+        """Return whether a released parent's log is this node's only copy of a child, which a salvage may need.
+
+        A snapshot of the parent has no keys, and would take the place of that log.
+        """
+        seal, first = parent.applier.seal, self._replicas.get(META_GROUP)
+        if seal is None or not seal.is_released or first is None:
+            return False
+        listed = first.applier.group_list
+        children = [
+            self._replicas.get(entry.id)
+            for entry in listed.groups
+            if entry.birth is not None
+            and entry.birth.parent == parent.group
+            and not listed.topology.is_parent(entry.id)
+            and listed.is_on(entry.id, parent.raft.state.node)
+        ]
+        return any(child is None or not child.raft.state.log.last.index for child in children)
+
     async def _take_last_snapshots(self) -> None:
-        replicas = list(self._replicas.values())
+        replicas = [replica for replica in self._replicas.values() if not self._has_unbuilt_child(replica)]
         async with asyncio.TaskGroup() as tasks:
             pending = {tasks.create_task(replica.state.snapshot_before_stop()) for replica in replicas}
             progress, stalls = list[SnapshotAttempts](), 0

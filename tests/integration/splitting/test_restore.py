@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from functools import partial
 
 import pytest
 
@@ -103,10 +104,10 @@ def test_a_salvage_builds_children_that_the_survivor_lacks_from_their_parent(tmp
         await until(lambda: all(seal.is_released for seal in seals_of(world, 0)))
         assert survivor not in hosts_of(world, groups[0])
         await copy_directory(survivor, tmp_path / "voter")
-        await copy_directory(
-            next(host for host in world.hosts if not group_list(world).is_on(groups[0], host.id)),
-            tmp_path / "other",
-        )
+        other = next(host for host in world.hosts if not group_list(world).is_on(groups[0], host.id))
+        # As in a crash: a clean stop drops the outdated keys of children that belong on other nodes.
+        other.node.replica(0).state.snapshot_before_stop = partial(asyncio.sleep, 0)
+        await copy_directory(other, tmp_path / "other")
 
     run_cluster(scenario, machine=Visits, nodes=4)
     assert restored_counts(salvaged(tmp_path / "voter", Visits)) == (2, {1})

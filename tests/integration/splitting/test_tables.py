@@ -2,9 +2,9 @@
 
 import asyncio
 import errno
+import itertools
 import os
 import tempfile
-from pathlib import Path
 from typing import Annotated
 from unittest.mock import Mock, patch
 
@@ -67,7 +67,13 @@ class CarelessShop(Shop):
 def _small_files(monkeypatch, tmp_path):
     monkeypatch.setattr(rows, "RECORD_BYTES", 200)
     monkeypatch.setattr(rows, "BUFFER_BYTES", 600)
-    monkeypatch.setattr(SimPorts, "scratch", lambda ports, folder: Path(tempfile.mkdtemp(dir=tmp_path)))
+    numbers = itertools.count()  # the simulation would reject the first random name of `tempfile`
+
+    def scratch(ports, folder):
+        (path := tmp_path / f"scratch-{next(numbers)}").mkdir()
+        return path
+
+    monkeypatch.setattr(SimPorts, "scratch", scratch)
 
 
 def files_of_parent(world):
