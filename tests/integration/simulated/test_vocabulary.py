@@ -114,4 +114,5 @@ async def test_a_command_that_no_class_has_yet_is_marked_in_the_log(world: Simul
         await host.stop()
         await host.start()
         await wait_for_leader(world)
+    await until(lambda: sum("its code is in force" in line for line in world.log) >= len(world.hosts))
     await wait_for_equal_counters(world, 2)
