@@ -76,6 +76,8 @@ class Header(msgspec.Struct, frozen=True, array_like=True, tag=0):
     """The names and sentences of the notices about deployments that no operator has acknowledged yet."""
     first_environment: Code | None = None
     """The first code with an environment that the log has named, as far as this node knows."""
+    stop_snapshot: Index = 0
+    """The index of the last snapshot that was taken only because of a stop. `raftlog skip` may remove it."""
 
 
 class ResultRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -19,9 +20,11 @@ from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay.file_readers import UnusableFile, read_entries
 from raftlog.storage import DirectoryIdentity, LocalDisk, LogDamaged
 from raftlog.storage.directory.skipped_commands import by_group, load_all_skipped, save_skipped
+from raftlog.storage.result_log import ResultLog
 from raftlog.storage.segments.group_index import GroupLog
-from raftlog.storage.snapshots.manifest import is_manifest
+from raftlog.storage.snapshots.manifest import Manifest, is_manifest
 from raftlog.storage.snapshots.store import read_manifest
+from raftlog.storage.snapshots.writer import discard_snapshot
 from raftlog.storage.wal.recovery import examine
 
 
@@ -78,12 +81,17 @@ async def _skip(
                 )
             if group not in examined.groups:
                 raise CommandFailed(f"{directory} has no entry of {machine} yet; nothing was changed")
-            target = _find_command(
-                directory, examined.groups[group], place, await _newest_snapshot(disk, identity, group)
-            )
+            log = examined.groups[group]
+            snapshots = await _read_snapshots(disk, identity, group)
+            of_stop = await _removable_stop_snapshot(disk, identity, log, snapshots)
+            covered = max((each.meta.last.index for each in snapshots if each is not of_stop), default=0)
+            target = _find_command(directory, log, place, covered)
             others = tuple(command_id for command_id in skipped.get(group, ()) if command_id != target)
             if undo and target not in skipped.get(group, ()):
                 raise CommandFailed(f"command {target} is not skipped in {directory}: nothing was changed")
+            is_change = undo or target not in skipped.get(group, ())
+            if is_change and of_stop is not None and target.entry.index <= of_stop.meta.last.index:
+                await discard_snapshot(disk, of_stop.name, of_stop.own_names)
             skipped = by_group({**skipped, group: others if undo else (*others, target)})
             await save_skipped(disk, skipped)
         rows: list[dict[str, object]] = [
@@ -164,14 +172,22 @@ def _method_name(directory: Path, log: GroupLog, at: CommandId) -> str:
     return method_name_in(_read_commands(directory, log, at.entry.index)[at.ordinal].body)
 
 
-async def _newest_snapshot(disk: LocalDisk, identity: DirectoryIdentity, group: GroupId) -> Index:
+async def _read_snapshots(disk: LocalDisk, identity: DirectoryIdentity, group: GroupId) -> list[Manifest]:
+    """Return a group's snapshots, oldest first. A node never starts from a damaged snapshot, so those are left out."""
     assert identity.cluster is not None, "`stopped_member` accepts only the directories of members"
-    newest = 0
+    snapshots = []
     for name in filter(is_manifest, await disk.names()):
-        try:
-            manifest = await read_manifest(disk, identity.cluster, name)
-        except LogDamaged:
-            continue  # a node never starts from a damaged snapshot
-        if manifest.group == group:
-            newest = max(newest, manifest.meta.last.index)
-    return newest
+        with suppress(LogDamaged):
+            snapshots.append(await read_manifest(disk, identity.cluster, name))
+    return sorted((each for each in snapshots if each.group == group), key=lambda each: each.meta.last.index)
+
+
+async def _removable_stop_snapshot(
+    disk: LocalDisk, identity: DirectoryIdentity, log: GroupLog, snapshots: Sequence[Manifest]
+) -> Manifest | None:
+    """Return the newest snapshot if a clean stop has taken it, and the node can replay the log without it."""
+    results = ResultLog(disk.journal, identity)
+    await results.load()
+    *_, earlier, newest = 0, 0, *(each.meta.last.index for each in snapshots)
+    is_of_stop = 0 < newest == results.records_of(log.group).header.stop_snapshot
+    return snapshots[-1] if is_of_stop and log.base.last.index <= earlier else None

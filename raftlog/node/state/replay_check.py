@@ -227,6 +227,10 @@ class ReplayCheck:
         if self._header.first_environment is None and code.environment is not None:
             self._keep(first_environment=code)
 
+    def on_stop_snapshot(self, index: Index) -> None:
+        """Note that a snapshot at `index` is due only to the stop."""
+        self._keep(stop_snapshot=index)
+
     def on_clean_stop(self) -> None:
         """Note that the replica has a snapshot of all that it has applied, and applies no more."""
         self._is_complete = True

@@ -186,6 +186,11 @@ class ReplicaState:
         return self._fence.needs_replacement
 
     @property
+    def has_diverged(self) -> bool:
+        """Whether the replica is fenced, or its digests differ from the leader's."""
+        return self._fence.active or bool(self._fence.differs)
+
+    @property
     def why_fenced(self) -> str:
         return self._fence.reason
 
@@ -455,6 +460,7 @@ class ReplicaState:
             await asyncio.sleep(_POLL_SECONDS)
         if not self._is_unsavable and self.applied > self.raft.state.snapshot.index:
             await schedule.take_last(self.replay.last_state)
+            self.replay.on_stop_snapshot(self.applied)
         if not self._is_unsavable and self.applied == self.raft.state.snapshot.index:
             self.replay.on_clean_stop()
 
