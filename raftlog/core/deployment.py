@@ -279,6 +279,8 @@ class CodeNotice(msgspec.Struct, frozen=True):
     """False if the leader's own code is not in force. Every follower then reports."""
     listed: tuple[Index, int] = 0, 0
     """In group 0: an index that the leader has applied, and the number of changes of the group list by then."""
+    has_helper: bool = False
+    """Whether the leader stands by, and follows the log with the old code."""
 
 
 class CodeStatus(msgspec.Struct, frozen=True, kw_only=True):

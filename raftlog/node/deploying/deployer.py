@@ -382,8 +382,8 @@ class Deployer:
     @property
     def _cause_of_divergence(self) -> str:
         """How the surroundings of a diverged replica differ from those in the log, or ""."""
-        fence, deployment = self._state.fence, self.deployment
-        if deployment is None or not deployment.code.id or not (fence.active or fence.differs):
+        deployment = self.deployment
+        if deployment is None or not deployment.code.id or not self._replica.has_diverged:
             return ""
         logged, own = dict(deployment.surroundings), dict(self.marks.surroundings)
         for module in self._applier.gate.code.differing_modules(deployment.code):
@@ -618,8 +618,8 @@ class Deployer:
             notice = self._notice = None
         if self.standby is not None and notice is not None:
             self.standby.learn(notice.deployment)
-            if notice.is_served:
-                self.standby.on_served()
+            if notice.is_served or notice.has_helper:
+                self.standby.on_leader_has_state()
         report = self._own_report()
         is_waiting = report != CodeReport(state.group, state.term) or (
             notice is not None and not notice.is_served
@@ -766,6 +766,7 @@ class Deployer:
                 stage,
                 not is_standby,
                 self._listed,
+                has_helper=is_standby and not self.lacks_helper,
             )
             if is_due or notice != self._notified.get(peer):
                 self._context.send(notice, peer)

@@ -217,8 +217,8 @@ class Standby:
         """Look again at the log, at `crossing` and at `may_prepare`."""
         self._changed.set()
 
-    def on_served(self) -> None:
-        """Prepare again after a failed replay, because the leader now runs the code in force and has the state."""
+    def on_leader_has_state(self) -> None:
+        """Prepare again after a failed replay with the node's own class, which is no longer needed."""
         if self.has_unproved_replay:
             self.stage, self._failure, self.has_unproved_replay = Stage.PREPARING, "", False
 

@@ -262,6 +262,22 @@ async def test_a_killed_leaders_results_wait_for_its_release_or_for_an_operator(
 
 
 @shop_test()
+async def test_a_node_that_returns_with_its_last_snapshot_ends_the_wait_for_the_previous_release(world):
+    *killed, stopped = leader_last(world)
+    await place(world, 1)
+    await wait_for_equal_states(world)
+    for host in killed:
+        await stop(host, "kill")
+    await stopped.stop()
+    for host in killed:
+        await start(host, 2)
+    await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in killed), 30)
+    await start(stopped, 2)
+    await wait_until_in_force(*world.hosts)
+    assert await totals(world) == {1: 1}
+
+
+@shop_test()
 async def test_a_helper_in_its_own_environment_needs_no_absent_node(world):
     canary, second, leader = leader_last(world)
     world.machine = Edited
