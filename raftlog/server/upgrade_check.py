@@ -204,6 +204,9 @@ class UpgradeChecks:
             raise BadMachine(_NOT_CHECKED)
         self._running[listed.id] = check
         check.store_sources()
+        # Both are cached, and take seconds for a large application. The replica asks for them on the event loop.
+        environment_of(machine)
+        surroundings(machine)
         return machine
 
     def _compare_with_split(

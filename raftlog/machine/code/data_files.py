@@ -37,7 +37,7 @@ _COPIERS = {"copy", "copy2", "copyfile", "move", "replace", "urlretrieve"}
 _MAX_LISTED_FILES = 50
 """More files than this for one path with an unknown part count as one item, which keeps log entries small."""
 _MAX_SCANNED_MODULES = 200
-"""Of more modules, only those that mention files are scanned. Each takes 5 ms of a node's start."""
+"""Above this number of modules, only those that mention files are scanned. A scan adds 5 ms to a node's start."""
 _MENTIONS_FILES = re.compile(
     r"""\bopen\(|__file__|\bresources\b|\.read_(text|bytes)\(|\w\.(json|[ct]sv|ya?ml|toml|txt|xml)["']"""
 )

@@ -54,13 +54,15 @@ def libraries(machine: type) -> Mapping[str, str]:
 def inputs(machine: type) -> Mapping[str, str]:
     """Return a hash of each environment variable and file that a string in the user's modules names."""
     found = {}
+    hash_of_file = cache(_hash_of_file)
     for source in sources_of(machine).modules:
+        folders = os.path.dirname(source.file), ""
         for text in _strings_in(source.text):
             # Two bytes show a change, and are too few to confirm a guess of a secret.
             if (value := os.environ.get(text)) is not None:
                 found[f"the environment variable {text}"] = _hash(os.fsencode(value))[:5]
-            for folder in (Path(source.file).parent, Path()):
-                if content_hash := _hash_of_file(folder / text):
+            for folder in folders:
+                if content_hash := hash_of_file(os.path.join(folder, text)):
                     found[f"the file {text}"] = content_hash
     return dict(list(found.items())[:_MAX_ITEMS])
 
@@ -78,7 +80,7 @@ def _version_of(package: str) -> str:
     try:
         return metadata.version(package)
     except (metadata.PackageNotFoundError, ValueError):
-        return _hash_of_file(file)
+        return _hash_of_file(str(file))
 
 
 def _strings_in(source: str) -> Iterator[str]:
@@ -90,10 +92,12 @@ def _strings_in(source: str) -> Iterator[str]:
                     yield text
 
 
-def _hash_of_file(path: Path) -> str:
+def _hash_of_file(name: str) -> str:
     """Return the hash of a regular file's start and size, or "" if there is no such file."""
     with suppress(OSError, ValueError):
-        if path.is_file() and (size := path.stat().st_size):  # reading a file of /proc may block
+        if (path := Path(name)).is_file() and (
+            size := path.stat().st_size
+        ):  # reading a file of /proc may block
             with path.open("rb") as file:
                 return _hash(file.read(_MAX_HASHED_BYTES) + b"%d" % size)
     return ""

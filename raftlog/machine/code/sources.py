@@ -22,6 +22,7 @@ from importlib.abc import MetaPathFinder
 from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec, PathFinder, SourceFileLoader
 from importlib.resources.abc import Traversable, TraversableResources
 from importlib.util import decode_source, find_spec, resolve_name, spec_from_file_location
+from itertools import accumulate
 from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Any
@@ -55,7 +56,7 @@ _BLOCKS = "body", "orelse", "finalbody", "handlers", "cases"
 
 
 class Form(StrEnum):
-    """What the text of a `Source` is. The values are stored."""
+    """The kinds of text that a `Source` can hold. The values are stored."""
 
     FILE = auto()
     """The content of a `.py` file."""
@@ -234,7 +235,7 @@ def find_sources(roots: Sequence[str]) -> list[Source]:
     packages = {name.partition(".")[0] for name in roots}
     found: dict[str, Source] = {}
     specs: dict[str, ModuleSpec | None] = {}
-    waiting, seen = list(roots), set[str]()
+    waiting, seen, listed = list(roots), set[str](), set[str]()
     while waiting:
         name = waiting.pop()
         top = name.partition(".")[0]
@@ -251,7 +252,8 @@ def find_sources(roots: Sequence[str]) -> list[Source]:
             continue
         found[name] = source
         waiting += source.imports
-        if source.imports_dynamically:
+        if source.imports_dynamically and top not in listed:
+            listed.add(top)
             waiting += _modules_below(top, locate(top, specs))
     return [found[name] for name in sorted(found)]
 
@@ -421,6 +423,8 @@ def _encode(text: str) -> bytes:
 
 _pinned: dict[str, Source] = {}
 """The modules that are not imported yet."""
+_pinned_packages: set[str] = set()
+"""The packages of all modules that have been pinned."""
 _pin_count = 0
 
 
@@ -435,6 +439,7 @@ def pinned_imports(*sources: Source) -> Iterator[None]:
         _pin_count -= 1
         if not _pin_count:
             _pinned.clear()
+            _pinned_packages.clear()
             with suppress(ValueError):
                 sys.meta_path.remove(_finder)
 
@@ -452,6 +457,7 @@ def pin(sources: Iterable[Source]) -> None:
     for source in sources if _pin_count else ():
         if source.name not in sys.modules and source.form is not Form.EXTENSION:
             _pinned.setdefault(source.name, source)
+            _pinned_packages.update(accumulate(source.name.split(".")[:-1], "{}.{}".format))
 
 
 def pin_for_good(sources: Iterable[Source]) -> None:
@@ -490,7 +496,7 @@ class _PinnedFinder(MetaPathFinder):
         if (source := _pinned.get(name)) is not None:
             return spec_for(source, name)
         # The folder of a package without `__init__.py` may be gone as well.
-        if any(pinned.startswith(f"{name}.") for pinned in list(_pinned)):
+        if name in _pinned_packages and any(pinned.startswith(f"{name}.") for pinned in list(_pinned)):
             return PathFinder.find_spec(name, path) or ModuleSpec(name, None, is_package=True)
         return None
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import enum
-import importlib
 import sys
 import time
 from contextlib import asynccontextmanager
@@ -134,8 +133,9 @@ async def console(tmp_path_factory):
     (directory / "stock.py").write_text(*python_blocks("docs/console.md"))
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(directory)
-        stock = importlib.import_module("stock").Stock
-        classes = Orders, Wallet, Careless, Notes, Sql, Topics, Locks, Queue, stock
+        from stock import Stock  # a dynamic import would make all tests the code of this module's classes
+
+        classes = Orders, Wallet, Careless, Notes, Sql, Topics, Locks, Queue, Stock
         further = {each.__name__.lower(): each for each in classes}
         kafka = Address("127.0.0.1", *reserve_ports(1))
         async with (
@@ -470,7 +470,7 @@ async def test_a_claimed_item_is_put_back(console):
 
 
 async def test_the_documented_view(console):
-    stock = importlib.import_module("stock").Stock
+    stock = sys.modules["stock"].Stock
     async with opened(console, "stock") as (page, client, _):
         await client.call(stock.deliver, "tea", 1)
         await act(page, "Deliver", "a delivery of tea")
