@@ -22,6 +22,13 @@ from raftlog.util.stray_files import list_folder
 
 EXIT_CODES = {"passed": Exit.CLEAN, "failed": Exit.FAILED, "invalid": Exit.INVALID}
 
+directory_option = click.option(
+    "--dir",
+    "directory",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="An empty directory for the data, logs and report.  [default: a new directory in runs/]",
+)
+
 
 @click.command()
 @click.option(
@@ -52,12 +59,7 @@ EXIT_CODES = {"passed": Exit.CLEAN, "failed": Exit.FAILED, "invalid": Exit.INVAL
     default=sys.executable,
     help="The interpreter of the nodes and the archiver, to rehearse another release.  [default: this one]",
 )
-@click.option(
-    "--dir",
-    "directory",
-    type=click.Path(file_okay=False, path_type=Path),
-    help="An empty directory for the data, logs and report.  [default: a new directory in runs/]",
-)
+@directory_option
 @json_option
 def rehearse(
     duration: int,

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from jepsen_like.cli.rehearse import EXIT_CODES, prepare_directory
+from jepsen_like.cli.rehearse import EXIT_CODES, directory_option, prepare_directory
 from jepsen_like.cli.sim_options import json_option
 from jepsen_like.real.releases.run import Options, Report, rehearse
 from jepsen_like.util.console import print_json
@@ -23,12 +23,7 @@ from jepsen_like.util.exit_codes import Exit
     type=click.Choice(["1", "3"]),
     help="Use only a cluster of this size.  [default: half of the releases on each]",
 )
-@click.option(
-    "--dir",
-    "directory",
-    type=click.Path(file_okay=False, path_type=Path),
-    help="An empty directory for the environments, data and logs.  [default: a new directory in runs/]",
-)
+@directory_option
 @json_option
 def releases(
     count: int, kill: bool, seed: int, nodes: str | None, directory: Path | None, as_json: bool

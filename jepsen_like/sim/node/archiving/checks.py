@@ -148,8 +148,10 @@ class _Checker:
         group = self._world.groups[machine.group]
         with archive.open(machine, position, _class_at(group, position)) as past:
             state = encoded_state(past.applier)
+        # Up to its switch, an archive replays with the code in the log, even if other code has stood in for that.
         if (
             self._is_comparable(group)
+            and position.index - 1 not in group.machines.stand_ins
             and self._restored[group.id].setdefault(position.index - 1, state) != state
         ):
             raise Violation("archive", f"{machine.name} is restored to two states at {position}")

@@ -41,6 +41,9 @@ class _Release(NamedTuple):
     def class_index_on(self, host: Host) -> int:
         return host.class_index & ~self.mask | self.bits
 
+    def with_version_of(self, class_index: int) -> "_Release":
+        return self._replace(mask=self.mask | _NEXT_VERSION, bits=self.bits | class_index & _NEXT_VERSION)
+
     def is_on(self, host: Host) -> bool:
         return (host.class_index, host.library) == (self.class_index_on(host), self.library)
 
@@ -101,27 +104,42 @@ class DeployOperator:
         """Restart the nodes until all groups have switched. An upgrade of the classes may undo some restarts."""
         world = self._world
         order = world.random_for(f"deployment {release}").sample(world.hosts, len(world.hosts))
-        returned: set[Host] = set()
-        while not (all(map(release.is_on, order)) and self._is_in_force(release)):
+        # The hosts that have gone back, each with what it runs meanwhile and afterwards.
+        returned: dict[Host, tuple[_Release, _Release]] = {}
+        while returned or not (
+            all(map(release.is_on, order)) and self._is_in_force(release) and self._all_have_state()
+        ):
             async with asyncio.TaskGroup() as restarts:
                 for host in order:
-                    if not release.is_on(host) and (host not in returned or _is_ready(host)):
-                        is_clean = fault.stops_cleanly or host in returned
-                        restarts.create_task(self._install(host, release, fault.down, is_clean=is_clean))
-                        await asyncio.sleep(fault.gap / 1e6)
+                    if host in returned:
+                        if _is_ready(host):
+                            wanted = returned.pop(host)[1]
+                        elif (wanted := returned[host][0]).is_on(host):
+                            continue
+                        restarts.create_task(self._install(host, wanted, fault.down, is_clean=True))
+                    elif not release.is_on(host):
+                        restarts.create_task(
+                            self._install(host, release, fault.down, is_clean=fault.stops_cleanly)
+                        )
+                    else:
+                        continue
+                    await asyncio.sleep(fault.gap / 1e6)
             for host, deployer in list(self._deployers()):
                 if deployer.standby is not None and deployer.standby.has_differed:
                     world.trace.count("event/inexact-helper-differs")
                 if accepts and deployer.stage is Stage.FAILED:
                     world.trace.count("event/replay-accepted")
                     host.new_context().run(deployer.accept)
-            if (named := self._named_host()) is not None and release.is_on(named) and not accepts:
+            if (request := self._request()) is not None and request[0] not in returned and not accepts:
                 world.trace.count("event/previous-release-returned")
-                returned.add(named)
-                named.has_old_code = (
-                    True  # an upgrade of the classes may keep the node from running that code itself
+                named, group = request
+                # The previous release also lacks a concurrent upgrade of the classes.
+                in_force = group.machines.classes.index(group.class_in_force)
+                returned[named] = (
+                    previous.with_version_of(in_force),
+                    release.with_version_of(named.class_index),
                 )
-                await self._install(named, previous, fault.down, is_clean=True)
+                await self._install(named, returned[named][0], fault.down, is_clean=True)
             await asyncio.sleep(_POLL / 1e6)
         for host in world.hosts:
             host.has_old_code = True
@@ -144,11 +162,15 @@ class DeployOperator:
             each is not None and (each.code.environment is not None or not each.code.id) for each in known
         )
 
-    def _named_host(self) -> Host | None:
-        """Return the host that a message asks to start with the previous release, unless waiting helps too."""
-        remedies = (_REMEDY.search(deployer.problem) for _, deployer in self._deployers())
-        name = next((remedy[2] for remedy in remedies if remedy and not remedy[1]), None)
-        return next((host for host in self._world.hosts if host.node_name == name), None)
+    def _request(self) -> tuple[Host, SimGroup] | None:
+        """Return the host that a group's message asks to start with the previous release, unless waiting helps too."""
+        hosts = {host.node_name: host for host in self._world.hosts}
+        for node in filter(None, (host.node for host in self._world.hosts)):
+            for group in node.groups():
+                remedy = _REMEDY.search(node.replica(group).deployer.problem)
+                if remedy and not remedy[1] and remedy[2] in hosts:
+                    return hosts[remedy[2]], self._world.groups[group]
+        return None
 
     async def _install(self, host: Host, release: _Release, down: Micros, *, is_clean: bool) -> None:
         world, was_running = self._world, host.is_running
@@ -178,6 +200,13 @@ class DeployOperator:
             return any(code.may_run(in_force) for in_force in group.named_codes()[-1:] for code in codes)
 
         return any(serving_groups(self._world)) and all(map(has_switched, self._world.live_groups))
+
+    def _all_have_state(self) -> bool:
+        """Return whether all members with the code in force run it. Until then, only one may have the state."""
+        return not any(
+            deployer.standby is not None and deployer.is_in_force and host.context.is_member(host.id)
+            for host, deployer in self._deployers()
+        )
 
     def _deployers(self) -> Iterator[tuple[Host, Deployer]]:
         for host in self._world.hosts:
