@@ -108,7 +108,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           resources:
-            # For a state of up to 500 MB in memory. A snapshot or a deployment needs up to three copies of the state,
+            # For a state of up to 500 MB in memory. A snapshot or a deployment needs about three copies of the state,
             # plus 500 MiB for the node, its helper and the probe. A container that exceeds its limit is killed as a whole.
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}

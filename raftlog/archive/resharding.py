@@ -268,12 +268,13 @@ def _divide(
     workspace: Workspace,
     review: Callable[[str, DivisionReport], None],
 ) -> Iterator[ChildState]:
+    dropped: Collection[str] = ()
     try:
         # The restored nodes check only the children, which this class has written.
         deployment = StreamReader(pieces).head().deployment
         if deployment is None or not parent.gate.may_run(deployment.code):
             try:
-                Takeover(parent, accepts_loss=False).rehearse(pieces)
+                dropped = Takeover(parent, accepts_loss=False).rehearse(pieces).dropped
             except StateLost as loss:
                 # A backup that names no code may be of this very class, which only a replaced name rules out.
                 if deployment is not None or isinstance(loss, NameReplaced):
@@ -282,6 +283,9 @@ def _divide(
         with closing(Workspace(parent.class_versions.make, workspace.folder)) as trial:
             copy = trial.restore(parent.group, pieces)
             report = dry_run_division(copy, children, split.shards, None, workspace=trial)
+        if dropped:
+            warning = f"the new code drops {', '.join(dropped)}; keep the backup if you need those values"
+            report = replace(report, warnings=(*report.warnings, warning))
         review(split.name, report)
         yield from Division(children, split.shards).of_snapshot(parent, pieces, workspace)
     except StateLost as loss:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from enum import IntEnum
 from functools import partial
-from itertools import cycle
+from itertools import chain, cycle, repeat
 from typing import Any
 
 import msgspec
@@ -192,6 +192,38 @@ def fit_call(body: bytes, own: Layout, accepted: Layout, removed: Collection[str
         UnknownPart: the call uses any other part that the class lacks.
     """
     return _Fitting(removed).array(body, own, accepted, str(accepted.tag), "")
+
+
+def find_ignored_field(data: bytes, layout: Layout, path: str, removed: Collection[str]) -> str:
+    """Return the path of a field in an encoded value that decoding would skip and that is not `removed`, or ""."""
+    found: Iterable[tuple[str, bytes | Raw, Part | None]] = ()
+    if layout.form in (Form.NAMED, Form.MODEL) and _is_map(data):
+        items, known = split_map(data) or [], {part.name: part for part in layout.parts}
+        fields = zip(map(msgspec.msgpack.decode, items[::2]), items[1::2], strict=True)
+        found = (
+            (f"{path}.{name}", item, known.get(name))
+            for name, item in fields
+            if name not in (layout.tag_field, UNSET_KEY)
+        )
+    elif layout.form is Form.POSITIONAL and _is_array(data):
+        first = int(layout.tag is not None)
+        pairs = enumerate(
+            zip(_split_array(data)[first:], chain(layout.parts, repeat(None)), strict=False), first
+        )
+        found = ((f"{path}/{at}", item, part) for at, (item, part) in pairs)
+    elif layout.form is Form.ITEMS and _is_array(data):
+        found = zip(repeat(path), _split_array(data), cycle(layout.parts))
+    elif layout.form is Form.DICT and _is_map(data):
+        found = zip(repeat(path), split_map(data) or (), cycle(layout.parts))
+    for place, item, part in found:
+        if part is None:
+            if place not in removed:
+                return place
+        elif any(each.parts for each in part.alternatives):
+            inner, content = _type_of(bytes(item), part.alternatives)
+            if ignored := find_ignored_field(content, inner, place, removed):
+                return ignored
+    return ""
 
 
 class _Fitting:

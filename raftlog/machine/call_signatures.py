@@ -10,7 +10,7 @@ its `machine_version`. No entry has such a *stamp*.
 """
 
 import copy
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import cache, lru_cache
 from typing import Final
 
@@ -18,7 +18,7 @@ import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import NOT_IN_FORCE
-from raftlog.machine.call_layout import Layout, UnknownPart, fit_call
+from raftlog.machine.call_layout import Layout, UnknownPart, find_ignored_field, fit_call
 from raftlog.machine.method import ADAPTED, Call, declaration_of, read_call_name, signature_in
 from raftlog.machine.result import Kind, Result, UnknownCallRefusal, refusal
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -142,6 +142,17 @@ class Signatures:
             if not name.startswith(_BUILT_IN)
             and (name not in self._calls or signature != self._calls[name].signature_hash)
         }
+
+    def ignored_field(self, body: bytes, removed: Collection[str]) -> str:
+        """Return the path of a field in a call that this class would ignore, or "". A malformed call has none."""
+        if (call := self._calls.get(name := name_in(body))) is None:
+            return ""
+        try:
+            path = find_ignored_field(body, call.layout, name, removed)
+        except (ValueError, TypeError, RecursionError):
+            return ""
+        # A further parameter is not ignored: it fails the call.
+        return "" if path.removeprefix(f"{name}/").isdigit() else path
 
     def rejection(self, body: bytes, signature: int, removed: Iterable[str]) -> Result | None:
         """Return the rejection of a call with a declared signature, or None if the signature is this class's."""

@@ -7,7 +7,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `node`, `replica`: what a process has once, and what it has once per group. Start here.
 - `state/`: the owner of a replica's state, and what each standing of that state allows.
 - `client_requests`, `drain`: the way of a request to its replica, and the end of requests before a stop.
-- `deploying/`, `codes`: changing a group's code.
+- `deploying/`, `codes`, `code_protection`: changing a group's code, and changes that escape a deployment.
 - `scheduler`, `context`: which replica runs next, and the services that replicas share.
 - `peers`, `coalesced_heartbeats`: connections to other nodes, and incoming frames.
 - `log_writer`, `disk_health`: writing the log, and monitoring the disk.

@@ -62,7 +62,9 @@ class Notice(StrEnum):
     CLASS_UNCHECKED = auto()
     CLASS_UNPROTECTED = auto()
     COSTLY_CACHE = auto()
+    DEFAULT_VARIES = auto()
     DEPLOYMENT_WAITS = auto()
+    FIELD_IGNORED = auto()
     HANDLERS_WAIT = auto()
     HOST_DIFFERS = auto()
     LARGE_ATTRIBUTE = auto()
@@ -87,7 +89,15 @@ class Notice(StrEnum):
     SUBSCRIBER_LIMIT = auto()
 
 
-DEPLOYMENT_NOTICES = frozenset((Notice.HOST_DIFFERS, Notice.STATE_UNVERIFIED, Notice.VALUES_DROPPED))
+DEPLOYMENT_NOTICES = frozenset(
+    (
+        Notice.DEFAULT_VARIES,
+        Notice.FIELD_IGNORED,
+        Notice.HOST_DIFFERS,
+        Notice.STATE_UNVERIFIED,
+        Notice.VALUES_DROPPED,
+    )
+)
 """The notices of nodes that work fully. The cluster's status shows them with the deployments."""
 ACKNOWLEDGED = "it has shown a notice: "
 """Begins the text of a notice that `raftlog accept` has ended, as opposed to a difference that it has accepted."""

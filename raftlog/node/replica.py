@@ -147,6 +147,7 @@ class Replica:
         self.reporters: Sequence[Reporter] = (
             self.state,
             self.deployer,
+            self.signatures,
             self.proposals.handlers,
             self.quota,
             self.apply_queue.table_watch,

@@ -11,6 +11,7 @@ also has the initial value of each attribute and the declared type at each place
 """
 
 import copy
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum, Flag
 from functools import lru_cache, partial
@@ -169,6 +170,26 @@ def stored_names(machine: type[StateMachine]) -> StoredNames:
     return ((_LABEL, (("", msgspec.json.encode(record).decode()),)),) if is_needed else ()
 
 
+def differing_defaults(first: StoredNames, second: StoredNames) -> list[str]:
+    """Return the fields and parameters, such as `Order.token`, whose constant defaults differ between two records."""
+
+    def defaults(names: StoredNames) -> dict[str, set[str]]:
+        found = defaultdict[str, set[str]](set)
+        for shape in _record_in(names).shapes.values():
+            for step, digest in shape.defaults.items():
+                if digest != _UNKNOWN:
+                    found[f"{shape.name}.{shape.positions.get(step, step[1:])}"].add(digest)
+        return found
+
+    before, now = defaults(first), defaults(second)
+    return sorted(field for field in before.keys() & now.keys() if before[field] != now[field])
+
+
+def _record_in(names: StoredNames) -> _Record:
+    entry = dict(names).get(_LABEL)
+    return msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record(has_secrets=False)
+
+
 class ChangedMeanings:
     """Searches the data that the code `before` has stored at a class `version` for objects that would change.
 
@@ -178,8 +199,8 @@ class ChangedMeanings:
     """
 
     def __init__(self, before: StoredNames, machine: type[StateMachine], version: int) -> None:
-        entry = dict(before).get(_LABEL)
-        record = msgspec.json.decode(entry[0][1], type=_Record) if entry else _Record(has_secrets=False)
+        record = _record_in(before)
+        self._renames: dict[str, str] = {}
         self.had_secrets = record.has_secrets
         self._shapes = record.shapes
         self._layouts = {**_at_version(record.attributes, version), **record.messages}
@@ -188,6 +209,8 @@ class ChangedMeanings:
         self._attributes = self._searches(
             _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)
         )
+        self.renames = dict(self._renames)
+        """The new name of each enum member or positional field in the attributes that counts as renamed."""
         self._messages = self._searches(record.messages, messages := _message_types(machine))
         self._retyped = {
             place
@@ -246,7 +269,10 @@ class ChangedMeanings:
         """Return the search in data that was written as `old` and is read as `new`, or None if both mean the same."""
         if not old or new is None or old == _layout_of(new, {}):
             return None
-        pairs = ((self._shapes[shape], node) for shape in old for node in _alternatives(new))
+        pairs = [(self._shapes[shape], node) for shape in old for node in _alternatives(new)]
+        for shape, node in pairs:
+            if len(pairs) == 1 or shape.name == codec_of(node, STATE).name:
+                self._renames |= _renamed(shape, _shape_of(node, {}))
         if not (searches := [search for pair in pairs if (search := self._search_for_pair(*pair))]):
             return None
         return lambda data: next(filter(None, (search(data) for search in searches)), "")
@@ -318,6 +344,17 @@ def _moved_names(old: _Shape, new: _Shape) -> dict[str, str]:
         elif key in now and key.isdigit() and len(changed) > 1:
             moved[key] = f"{problem}: to rename it, deploy that as the only change of {new.name}"
     return moved
+
+
+def _renamed(old: _Shape, new: _Shape) -> dict[str, str]:
+    """Return the numbers or positions that have only changed their names. A replacement looks the same."""
+    before, now = (old.members, new.members) if old.members else (old.positions, new.positions)
+    moved = _moved_names(old, new)
+    return {
+        f"{old.name}.{name}": f"{new.name}.{now[key]}"
+        for key, name in before.items()
+        if key.isdigit() and key not in moved and now.get(key, name) != name
+    }
 
 
 def _why_other_default(old_hash: str, field: shapes.Field) -> str:

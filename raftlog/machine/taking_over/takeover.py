@@ -149,6 +149,8 @@ class Takeover:
         versions = self._applier.class_versions
         self._forget()
         self._meanings, self._losses = ChangedMeanings(names, versions.newest, version), self._new_losses()
+        for old, new in self._meanings.renames.items():
+            self._losses.add(Change(Kind.REMOVED, f"the name {old} (its values are now {new})"))
         if cls._state is not None:
             make = versions.make if cls is versions.newest else cls
             self._attributes = AttributeTakeover(cls, make, self._meanings, self._losses, self._shown)

@@ -1,14 +1,15 @@
 """`SignatureCheck`: lets a call run only under a class that keeps all that its caller has sent."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Raw
 
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command
+from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.call_history import removed_paths
@@ -27,9 +28,13 @@ from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
 from raftlog.machine.values.codec import array_head
+from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.transport.client.frames import Query
 from raftlog.transport.peer.port import Forward
 
+_SEARCHED_BYTES: Final = 8 << 10
+"""The bytes of calls without a declaration that are searched in a second, which takes a few milliseconds."""
+_MAX_SEARCHED_CALL: Final = 64 << 10
 _split_array = msgspec.msgpack.Decoder(list[Raw]).decode
 C = TypeVar("C", Command, Query)
 
@@ -37,8 +42,8 @@ C = TypeVar("C", Command, Query)
 class SignatureCheck:
     """Compares the signatures that one group's callers declare with those of the class that will run their calls.
 
-    `raftlog.machine.call_signatures` describes the protocol. A call without a declaration is not checked, so its
-    unknown fields are ignored: an earlier release or a program in another language has sent it.
+    `raftlog.machine.call_signatures` describes the protocol. A call without a declaration comes from an earlier
+    release or another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice.
     """
 
     def __init__(self, raft: Raft, applier: Applier, is_in_force: Callable[[], bool]) -> None:
@@ -50,6 +55,19 @@ class SignatureCheck:
         self._deployment: Deployment | None = None
         self._removed = frozenset[str]()
         self._long_calls: dict[type, dict[bytes, int]] = {}
+        self._ignored: tuple[Micros, str] | None = None
+        """The log time and the path of the last field that a call without a declaration has lost."""
+        self._searched: tuple[int, int] = 0, 0
+        """A second of log time, and the bytes of calls that were searched for such fields in it."""
+
+    def conditions(self) -> Iterator[Condition]:
+        if self._ignored is not None and self._raft.state.log_time < self._ignored[0] + NOTICE_SPAN:
+            yield Condition(
+                Notice.FIELD_IGNORED,
+                f"in the last hour it has ignored the field {self._ignored[1]!r:.200} of a command, which the class "
+                "in force lacks. Deploy the caller's class, and upgrade raftlog in that caller, so that such calls "
+                "are rejected until then",
+            )
 
     # -- on arrival
 
@@ -57,6 +75,8 @@ class SignatureCheck:
         """Stamp the commands whose declared signature this node cannot confirm."""
         self._read_history()
         if not declarations:
+            if self._is_typed and self.own_logic:
+                self._note_ignored_fields(commands)
             return self._shortened(commands) if self._removed else commands
         if not self._is_typed:
             return commands
@@ -77,6 +97,18 @@ class SignatureCheck:
             else command
             for command in commands
         ]
+
+    def _note_ignored_fields(self, commands: Sequence[Command]) -> None:
+        now = self._raft.state.log_time
+        second, spent = self._searched if self._searched[0] == now // 1_000_000 else (now // 1_000_000, 0)
+        for command in commands if self._is_in_force() else ():
+            if spent >= _SEARCHED_BYTES:
+                break
+            if command.machine == MACHINE and len(command.body) <= _MAX_SEARCHED_CALL:
+                spent += len(command.body)
+                if path := signatures_of(self._class).ignored_field(command.body, self._removed):
+                    self._ignored = now, path
+        self._searched = second, spent
 
     @cached_property
     def own_declaration(self) -> bytes:

@@ -109,6 +109,16 @@ def test_other_code_must_not_change_a_value(tmp_path) -> None:
         asyncio.run(divide(tmp_path, Distinct))
 
 
+def test_a_removed_attribute_is_reported(tmp_path) -> None:
+    class Noted(Balances):
+        name = "Balances"
+        note: str = ""
+
+    warnings = []
+    asyncio.run(divide(tmp_path, Balances, Noted, on_warning=warnings.append))
+    assert [text for text in warnings if "drops Balances.note" in text]
+
+
 def test_a_restore_rejects_a_dict_that_has_other_keys_than_its_commands(tmp_path) -> None:
     class ByReference(Balances):
         name = "Balances"

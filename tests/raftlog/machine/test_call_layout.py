@@ -10,7 +10,7 @@ import pydantic
 import pytest
 
 from raftlog import Machine, command
-from raftlog.machine.call_layout import UnknownPart, fit_call, paths_in
+from raftlog.machine.call_layout import UnknownPart, find_ignored_field, fit_call, paths_in
 from raftlog.machine.method import Call
 
 
@@ -74,6 +74,18 @@ def test_an_unknown_field_is_left_out_only_if_it_is_unused_or_removed(kind: str,
         *paths_in(call_of(typed(short)).layout, "pay")
     }
     assert arrived(typed(long), typed(short), in_yen, removed) == placed(short(amount=5))
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("kind", KINDS)
+def test_only_a_field_that_the_receiver_lacks_is_found_as_ignored(kind: str, place: str) -> None:
+    short, long, (typed, placed) = KINDS[kind]([AMOUNT]), KINDS[kind]([AMOUNT, CURRENCY]), PLACES[place]
+    sender, receiver = call_of(typed(long)), call_of(typed(short))
+    body = sender.encode(placed(long(amount=5, currency="JPY")))
+    assert not find_ignored_field(body, sender.layout, "pay", ())
+    path = find_ignored_field(body, receiver.layout, "pay", ())
+    assert path in {*paths_in(sender.layout, "pay")} - {*paths_in(receiver.layout, "pay")}
+    assert not find_ignored_field(body, receiver.layout, "pay", [path])
 
 
 @pytest.mark.parametrize("kind", KINDS)

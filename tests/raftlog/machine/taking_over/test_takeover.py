@@ -261,7 +261,10 @@ def test_no_mix_of_renames_and_moves_changes_a_meaning(define, build):
         after = define("Kind", [name + suffix for name, suffix in zip(order, suffixes, strict=True)])
         is_safe = order == ("a", "b", "c") and suffixes.count("2") <= 1
         with nullcontext() if is_safe else pytest.raises(StateLost, match="would turn into"):
-            take_over(old, bank(list[after]))
+            renamed = [name for name, suffix in zip(order, suffixes, strict=True) if suffix]
+            assert take_over(old, bank(list[after])).dropped == [
+                f"the name Kind.{name} (its values are now Kind.{name}2)" for name in renamed
+            ]
 
 
 def in_private_attribute(kind: type) -> tuple[type, object]:

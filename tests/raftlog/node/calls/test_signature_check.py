@@ -15,6 +15,7 @@ from raftlog.client import Ok
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_signatures import signatures_of
 from raftlog.machine.result import Kind
+from raftlog.node.conditions import Notice
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.address import Address
 from raftlog.server.front_end.own_node import OwnNode
@@ -372,5 +373,27 @@ def test_nodes_whose_defaults_differ_for_good_serve_all_callers() -> None:
         async with client_of(world, "caller", [follower], follow=False) as client:
             assert (await client.execute(encode_call(Old.pay, [OldPayment(1)]))).kind is Kind.OK
             assert await client.call(Old.close, 7) == 7
+
+    run(scenario)
+
+
+def test_a_field_that_a_caller_without_signatures_loses_is_reported_unless_it_was_removed() -> None:
+    def notices(world) -> list[str]:
+        conditions = (each for host in world.hosts for each in host.node.report.conditions())
+        return [each.sentence for each in conditions if each.name is Notice.FIELD_IGNORED]
+
+    async def pay(world, payment: dict[str, Any]) -> None:
+        async with client_of(world, "caller") as client:
+            assert (await client.execute(msgspec.msgpack.encode(["pay", [payment]]))).kind is Kind.OK
+
+    async def scenario(world) -> None:
+        await pay(world, {"id": 1, "memo": "thanks"})
+        assert not notices(world)
+        await pay(world, {"id": 2, "currency": "JPY"})
+        assert ["'pay/1.currency'" in each for each in notices(world)] == [True]
+        assert not leader_of(world).node.impairments
+        await deploy(world, New)
+        await pay(world, {"id": 3, "memo": "thanks", "currency": "JPY"})
+        assert not notices(world)
 
     run(scenario)
