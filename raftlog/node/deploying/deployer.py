@@ -128,6 +128,8 @@ class Deployer:
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
         marked = None if crossing is None else crossing.marked
+        if crossing is not None and marked is None and self.standby is not None:
+            marked = self.standby.crossed_results
         newest, catalog = self._applier.class_versions.newest, self._state.membership.calls
         before = self.deployment or self._inherited
         names = (*stored_names(newest), *call_history(newest, code, before, catalog)) if code.id else ()

@@ -190,6 +190,15 @@ class Standby:
         return None if self._replay is None else self._replay.marked
 
     @property
+    def crossed_results(self) -> Marked | None:
+        """The digest of the results that the standby has crossed with, which a later replay must reproduce.
+
+        No digest of the state is known if the node's own class has stood in for the old code.
+        """
+        base = self._base
+        return Marked(self._base_index, base.digest) if base and base.meta.last == self.crossed else None
+
+    @property
     def evidence(self) -> Evidence:
         """What the node knows of the acknowledged state, and how much its helper has verified."""
         known, replay = self._replica.evidence(self._base_index), self._replay

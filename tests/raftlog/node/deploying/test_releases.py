@@ -15,7 +15,7 @@ from raftlog import CallFailed, CallUnknown, Context, Event, Machine, command, q
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.values import LogRequest
-from raftlog.core.deployment import RELEASE, Stage
+from raftlog.core.deployment import RELEASE, Marked, Stage, record_in
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
@@ -275,6 +275,25 @@ async def test_a_node_that_returns_with_its_last_snapshot_ends_the_wait_for_the_
     await start(stopped, 2)
     await wait_until_in_force(*world.hosts)
     assert await totals(world) == {1: 1}
+
+
+@shop_test(nodes=1)
+async def test_a_switch_after_a_replay_with_the_new_code_records_the_results(world):
+    (host,) = world.hosts
+    await place(world, 1)
+    await stop(host, "kill")
+    host.codes.stored.clear()
+    world.machine = Edited
+    await start(host, 2)
+    await until(lambda: deployer_of(host).stage is Stage.FAILED, 30)
+    replica = node_of(host).replica(0)
+    RATE.set(2)  # the replay's task inherits the library from this task
+    replica.accept_replay()
+    assert await totals(world) == {1: 2}
+    since = replica.deployer.deployment.since
+    [entry] = await replica.context.wal.read(0, since, since, max_bytes=1)
+    [crossed] = [each for each in replica.context.wal.snapshots.all(0) if each.meta.last.index == since - 1]
+    assert record_in(entry).marked == Marked(since - 1, crossed.digest)
 
 
 @shop_test()
