@@ -492,6 +492,7 @@ class Deployer:
             deployment = standby.deployment
             is_behind = deployment is not None and self._applier.gate.may_run(deployment.code)
             standby.crossing = crossing
+            standby.has_heard_leader = self._raft.leads or self._notice is not None
             standby.may_prepare = not (self._is_outdated or self._is_unchecked or is_behind)
             standby.wake()
             # A leader that stands by takes no snapshots.

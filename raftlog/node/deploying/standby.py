@@ -163,6 +163,8 @@ class Standby:
         """The crossing that the leader asks for now."""
         self.may_prepare = False
         """Whether to rehearse, because the node's code may be the next."""
+        self.has_heard_leader = False
+        """Whether the node leads, or its leader has said which code is in force."""
         self.stage = Stage.PREPARING
         self.crossed: EntryId | None = None
         self.cannot_cross: EntryId | None = None
@@ -472,7 +474,8 @@ class Standby:
         self._context.schedule_full_run()
         while not await self._take_own_turn():
             crossing, base = self.crossing, self._base
-            has_current_base = base is not None and self._base_index + 1 >= self._since
+            # An earlier code's state may have values that the code in force has dropped, which are no loss now.
+            has_current_base = self.has_heard_leader and self._base_index >= self._since
             if self._is_asked_to_cross and crossing is not None and crossing.at.index == self._base_index:
                 await self._cross(crossing, None)
             elif self._is_asked_to_cross and crossing is not None and crossing.is_orphaned:
@@ -522,8 +525,10 @@ class Standby:
             return 0
         if self._is_asked_to_cross and crossing is not None:
             wanted = crossing.at.index
-        elif self._applier.gate.may_run(self.deployment.code) or self._should_rehearse:
+        elif self._applier.gate.may_run(self.deployment.code):
             wanted = max(self._since - 1, 1)
+        elif self._should_rehearse:
+            wanted = self._since
         else:
             wanted = 0
         if self._should_compact:

@@ -454,6 +454,39 @@ async def test_a_new_nodes_library_belongs_to_its_host_only_before_the_first_com
     assert deployer_of(first).deployment.code.per_host == (() if has_commands else ("money",))
 
 
+class Noted(Shop):
+    name = "Shop"
+    note: str = ""
+
+    @command
+    def write_note(self, text: str) -> None:
+        self.note = text
+
+
+class Tagged(Shop):
+    name = "Shop"
+    tag: str = ""
+
+
+@shop_test(machine=Noted, nodes=1, non_members=1)
+async def test_a_new_node_is_not_rejected_for_a_value_that_an_earlier_deployment_has_dropped(world):
+    first, new = world.hosts
+    await place(world, "kept so far", Noted.write_note)
+    world.machine = Shop
+    await deploy(first, 1)
+    await wait_until_in_force(first)
+    replica = node_of(first).replica(0)
+    assert replica.raft.state.snapshot.index == replica.deployer.deployment.since - 1
+    changes = [AddLearner(as_member(new))]
+    await node_of(first).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await new.bootstrap(world.membership)
+    world.machine = Tagged
+    new.codes.stored.clear()
+    await new.start()
+    await until(lambda: deployer_of(new).stage in (Stage.READY, Stage.FAILED), 30)
+    assert deployer_of(new).stage is Stage.READY, deployer_of(new).problem
+
+
 @pytest.mark.parametrize("machine", [Shop, Edited])
 @shop_test(nodes=1, non_members=1)
 async def test_the_only_voter_hands_its_state_to_a_replacement_with_another_release(world, machine):
