@@ -107,13 +107,14 @@ class SimGroup:
         """The class that the last committed switch names, or else the latest class that some node has run."""
         return self.machines.class_for(codes[-1]) if (codes := self.named_codes()) else self.machines.latest
 
-    def new_applier(self) -> Applier:
-        """Return a fresh applier for replaying `committed_log`."""
+    def new_applier(self, *, is_overruled: bool = False) -> Applier:
+        """Return a fresh applier for replaying `committed_log`, perhaps without the overruled stand-ins."""
+        ignored = self.machines.overruled if is_overruled else ()
         first = self.machines.class_for(codes[0]) if (codes := self.named_codes()) else self.machines.latest
         applier = Replay(
             first,
             self.machines.class_for,
-            self.machines.stand_ins,
+            {index: code for index, code in self.machines.stand_ins.items() if index not in ignored},
             self.id,
             self.first_versions,
             self.skipped,
@@ -183,8 +184,9 @@ class MachineClasses:
         """The last entry that some node's own class has applied, and whose outcome a client may have seen."""
         self.stand_ins: dict[Index, Code] = {}
         """The entries whose outcome may come from other code than the log names, and that code."""
-        self.overruled: set[str] = set()
-        """The nodes that have returned with the previous release, and have run commands that a stand-in has decided."""
+        self.overruled: set[Index] = set()
+        """The entries of a stand-in's replay that a node with the previous release has run too. Either may prevail."""
+        self.overruled_by: set[str] = set()
         self._stored_replays: dict[str, dict[Index, Code]] = {}
         self.is_unverified = False
         """Whether a node has shown the notice `state_unverified`."""
@@ -242,7 +244,9 @@ class MachineClasses:
         """Record that a node's own class has applied an entry."""
         self.served_to = max(self.served_to, entry.index)
         if entry.kind is EntryKind.COMMANDS and entry.index in self.stand_ins:
-            self.overruled.add(node)
+            self.overruled.update(*(each for each in self._stored_replays.values() if entry.index in each))
+            self.overruled.add(entry.index)
+            self.overruled_by.add(node)
 
     def record_stand_in(self, node: str, code: Code, replayed: range) -> None:
         """Record that a standby has stored a replay with other code than the log names.

@@ -90,10 +90,16 @@ class SnapshotStates:
         for group in self._context.groups.values():
             if not (group.machines.edited or self._context.diverged):
                 with group.naming_violations():
-                    self._replay(group)
+                    differences = self._replay(group, group.new_applier())
+                    if group.machines.overruled:
+                        other = self._replay(group, group.new_applier(is_overruled=True))
+                        differences = {state: text for state, text in differences.items() if state in other}
+                    for text in differences.values():
+                        raise Violation("I13", text)
 
-    def _replay(self, group: SimGroup) -> None:
-        applier = group.new_applier()
+    def _replay(self, group: SimGroup, applier: Applier) -> dict[Index | None, str]:
+        """Describe the states that differ from a replay: the snapshots by index, and the final state as None."""
+        differences: dict[Index | None, str] = {}
         last, name, state = self._final_states.get(group.id, _NO_STATE)
         if group.listed and group.listed.birth and group.listed.birth.digest != applier.digest:
             raise Violation(
@@ -108,20 +114,16 @@ class SnapshotStates:
                     self._context.trace.count("event/command-after-seal")
                 if seal is not None:
                     check_stays_sealed(applier, seal)
-                if (group.id, entry.index, applier.gate.origin) in self._hashes:
-                    self._compare(group.id, entry.index, applier)
+                known, holder = self._hashes.get((group.id, entry.index, applier.gate.origin), (0, ""))
+                if holder and known != (replayed := hash_of(applier)):
+                    differences[entry.index] = (
+                        f"{holder} keeps a state at {entry.index} of hash {known:x}, the log gives {replayed:x}"
+                    )
                 if entry.index == last and encoded_state(applier) != state:
-                    raise Violation("I13", f"{name} has another state after {last} than the log gives")
+                    differences[None] = f"{name} has another state after {last} than the log gives"
         except ApplyStopped:
-            return  # a machine that stops its replicas stops this one as well
-
-    def _compare(self, group: GroupId, index: Index, applier: Applier) -> None:
-        state = hash_of(applier)
-        known, holder = self._hashes[group, index, applier.gate.origin]
-        if known != state:
-            raise Violation(
-                "I13", f"{holder} keeps a state at {index} of hash {known:x}, the log gives {state:x}"
-            )
+            pass  # a machine that stops its replicas stops this one as well
+        return differences
 
 
 def hash_of(applier: Applier) -> int:

@@ -59,7 +59,7 @@ class EventLog:
                     problem = f"{self._name} reports diverging states, but all are equal: {text}"
                     context.fail_run(Violation("I5", problem))
             case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:
-                may_differ = context.diverged or self._name in context.groups[group].machines.overruled
+                may_differ = context.diverged or self._name in context.groups[group].machines.overruled_by
                 if not (may_differ if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
                     context.fail_run(Violation("I5", f"{self._name} raises a false alarm: {text}"))
                 context.trace.count(f"event/{kind}")
