@@ -188,6 +188,7 @@ class MachineClasses:
         """The entries of a stand-in's replay that a node with the previous release has run too. Either may prevail."""
         self.overruled_by: set[str] = set()
         self._stored_replays: dict[str, dict[Index, Code]] = {}
+        self._excused: set[str] = set()
         self.is_unverified = False
         """Whether a node has shown the notice `state_unverified`."""
 
@@ -254,11 +255,13 @@ class MachineClasses:
         That code decides only the outcomes that no node has served. For all others, the replay must give the same.
         """
         self._stored_replays[node] = dict.fromkeys(replayed, code)
-        self.stand_ins.update({index: code for index in replayed if index > self.served_to})
+        is_excused = node in self._excused
+        self._excused.discard(node)
+        self.stand_ins.update({index: code for index in replayed if is_excused or index > self.served_to})
 
     def excuse_stand_in(self, node: str) -> None:
-        """Let a node's last stored replay decide all its outcomes, because the node has told the operator so."""
-        self.stand_ins.update(self._stored_replays.get(node, {}))
+        """Let the replay that a node is about to store decide all its outcomes, since the node has said so."""
+        self._excused.add(node)
         self.is_unverified = True
 
     @property
