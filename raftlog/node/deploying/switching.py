@@ -465,7 +465,7 @@ class Switching:
         }
         if candidate.code.logic == in_force.logic:
             differing = candidate.code.differences(in_force) - set(in_force.per_host)
-            wait += f", which differs only in {format_names(differing)}"
+            wait += f", which differs only in {format_names(differing)}" if differing else ""
         else:
             alike = (code for code in rivals.values() if code.logic == candidate.code.logic)
             differing = {name for code in alike for name in code.differences(candidate.code)}

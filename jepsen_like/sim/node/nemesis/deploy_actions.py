@@ -22,6 +22,8 @@ _EDIT, _NEXT_VERSION = 1, 2
 """The bits of a class's index in a combined plan."""
 _POLL: Micros = 50_000
 _STEP_POLL: Micros = 1_000
+_READING_TIME: Micros = 500_000
+"""How long a message stands before the operator follows it. Another node's crossing may end it."""
 _EDIT_SECONDS = 0.5
 """How long a release runs commands before the operator goes back."""
 _SYNC_SECONDS = 0.6
@@ -106,6 +108,7 @@ class DeployOperator:
         order = world.random_for(f"deployment {release}").sample(world.hosts, len(world.hosts))
         # The hosts that have gone back, each with what it runs meanwhile and afterwards.
         returned: dict[Host, tuple[_Release, _Release]] = {}
+        shown, shown_at = self._request(), world.loop.micros
         while returned or not (
             all(map(release.is_on, order)) and self._is_in_force(release) and self._all_have_state()
         ):
@@ -130,7 +133,10 @@ class DeployOperator:
                 if accepts and deployer.stage is Stage.FAILED:
                     world.trace.count("event/replay-accepted")
                     host.new_context().run(deployer.accept)
-            if (request := self._request()) is not None and request[0] not in returned and not accepts:
+            if (request := self._request()) != shown:
+                shown, shown_at = request, world.loop.micros
+            is_read = world.loop.micros >= shown_at + _READING_TIME
+            if request is not None and is_read and request[0] not in returned and not accepts:
                 world.trace.count("event/previous-release-returned")
                 named, group = request
                 # The previous release also lacks a concurrent upgrade of the classes.
