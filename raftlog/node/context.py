@@ -79,6 +79,10 @@ class NodeContext(Protocol):
         """Return how many groups that this node leads hold their commands for a switch of code."""
         ...
 
+    def has_unserved_group(self) -> bool:
+        """Return whether some replica awaits a state that no node is known to have."""
+        ...
+
     def awaits_deployment(self, code: Code) -> bool:
         """Return whether some replica with this code stands by, although it has run its group before."""
         ...
@@ -132,6 +136,7 @@ class GroupContext:
         self.started_at = node.started_at
         self.count_crossings = node.count_crossings
         self.awaits_deployment = node.awaits_deployment
+        self.has_unserved_group = node.has_unserved_group
         self.digest_budget = node.digest_budget
         self.skipped_checks = node.skipped_checks
         self.failpoints = node.failpoints

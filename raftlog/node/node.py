@@ -696,6 +696,10 @@ class Node:
         """Return how many groups that this node leads hold their commands for a switch of code."""
         return sum(replica.raft.state.constraints.holds_log for replica in self._replicas.values())
 
+    def has_unserved_group(self) -> bool:
+        """Return whether some replica awaits a state that no node is known to have."""
+        return any(replica.deployer.is_unserved for replica in self._replicas.values())
+
     def awaits_deployment(self, code: Code) -> bool:
         """Return whether some replica with this code stands by, although it has run its group before."""
         return any(replica.deployer.stands_by_for_deployment(code) for replica in self._replicas.values())

@@ -467,9 +467,16 @@ class Deployer:
         """Do whatever is due, in a full run of the replica."""
         state = self._state
         self._has_known_leader |= self._raft.leader is not None
+        # After a migration the previous release does not start any more, and another group may yet need that release.
+        may_migrate = self._applier.class_versions.newest.version > state.membership.versions.command_version
+        if awaits_others := may_migrate and self._context.has_unserved_group():
+            self._context.schedule_full_run_at(now + state.settings.heartbeat, now)
         self._raft.constrain(
             campaigns_undeferred=self.standby is not None and not self._has_known_leader,
-            holds_version=self._is_unchecked or self.standby is not None or self._is_taking_over,
+            holds_version=awaits_others
+            or self._is_unchecked
+            or self.standby is not None
+            or self._is_taking_over,
         )
         if self._restore_check is not None and state.log.last != self._first_entry_follows:
             self._restore_check.end()
@@ -524,6 +531,12 @@ class Deployer:
             self._applier.gate.code.id
             and self._replica.standings & {Standing.RESTORING, Standing.TAKING_OVER}
         )
+
+    @property
+    def is_unserved(self) -> bool:
+        """Whether the replica's class awaits its state, and no leader is known to run the code in force."""
+        is_waiting = self.standby is not None or self._is_taking_over
+        return is_waiting and not (self._notice is not None and self._notice.is_served)
 
     def _prepare_switch(self, crossing: Crossing | None) -> None:
         """Have this node begin its term with the switch, should it be elected after crossing."""

@@ -180,7 +180,10 @@ class ObservedNode(Node):
 
     def _report_applied(self, applier: Applier, on_applied: Callable[[Entry], None], entry: Entry) -> None:
         if not self._silent:
-            is_named = applier.gate.deployment is not None
+            # A removed node may not have learned the environment that the log names, and serves nobody.
+            is_named = applier.gate.deployment is not None and self._context.is_member(
+                self.core_of(applier.group).state.node
+            )
             report_run(self._context, applier.group, self._name, applier.gate.code, entry, is_named)
             self._context.groups[applier.group].machines.record_served(self._name, entry)
         on_applied(entry)

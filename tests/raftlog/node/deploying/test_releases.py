@@ -21,6 +21,7 @@ from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
 from raftlog.machine.event import BEGINNING
 from raftlog.node.conditions import Notice
+from raftlog.node.deploying.deployer import Deployer
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
 from raftlog.server.archive_service import ArchiveService
@@ -452,6 +453,32 @@ async def test_a_new_nodes_library_belongs_to_its_host_only_before_the_first_com
     await new.start()
     await asyncio.sleep(5)
     assert deployer_of(first).deployment.code.per_host == (() if has_commands else ("money",))
+
+
+class Migrated(Shop, predecessor=Shop):
+    name = "Shop"
+    version = 2
+
+    def migrate(self, old: Shop) -> None:
+        pass
+
+
+@shop_test(nodes=1)
+async def test_a_migration_waits_while_another_group_may_need_the_previous_release(world):
+    (host,) = world.hosts
+    await place(world, 1)
+    await stop(host, "kill")
+    await start(host, 2)
+    await until(lambda: deployer_of(host).stage is Stage.FAILED, 30)
+    assert node_of(host).has_unserved_group()
+    await deploy(host, 1)
+    assert not node_of(host).has_unserved_group()
+    world.machine = Migrated
+    with patch.object(Deployer, "is_unserved", True):
+        await deploy(host, 1)
+        await asyncio.sleep(5)
+        assert node_of(host).status().membership.versions.command_version == 1
+    await until(lambda: node_of(host).status().membership.versions.command_version == 2, 5)
 
 
 class Noted(Shop):
