@@ -81,6 +81,10 @@ class Model:
         """Note that a release may be in force from now on."""
         self._periods.append(_Period(release, now))
 
+    def allow_helper(self, old: Release, new: Release, now: float) -> None:
+        """Note that the old code may run commands in the new environment, if no node had applied those before."""
+        self.allow(msgspec.structs.replace(new, code=old.code, marks=old.marks), now)
+
     def complete(self, release: Release, now: float) -> None:
         """Note that no other release may be in force any more."""
         for period in self._periods:

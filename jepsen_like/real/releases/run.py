@@ -149,6 +149,9 @@ class _Cluster:
 
     async def _deploy(self, release: Release, step: Step) -> None:
         self._model.allow(release, time.monotonic())
+        # An entry that commits only after all nodes have stopped has no node left that could run it exactly.
+        if self._options.kill or (step.method == "at-once" and len(step.order) > 1):
+            self._model.allow_helper(self._release, release, time.monotonic())
         await self._rollout.deploy(release, step.method, step.order)
         self._model.complete(release, time.monotonic())
         self._release = release

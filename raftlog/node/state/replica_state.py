@@ -449,6 +449,7 @@ class ReplicaState:
             self.applier.gate.checks_code and self.applier.gate.code.id
         ):
             return
+        await self._apply_whole_log()
         queue.is_frozen = True
         if len(self.raft.state.membership.quorum.voters) > 1:
             self.raft.allow_leading(False, "it is stopping", self.context.clock.monotonic())
@@ -463,6 +464,16 @@ class ReplicaState:
             self.replay.on_stop_snapshot(self.applied)
         if not self._is_unsavable and self.applied == self.raft.state.snapshot.index:
             self.replay.on_clean_stop()
+
+    async def _apply_whole_log(self) -> None:
+        """As a leader, append nothing more, such as timers, and apply what the next release would have to replay."""
+        state, clock = self.raft.state, self.context.clock
+        self.raft.constrain(holds_log=True)
+        until = clock.monotonic() + 2 * state.settings.election_timeout  # the followers may be stopping too
+        while self.raft.leads and self.applied < state.log.last.index:
+            if self._is_unsavable or clock.monotonic() >= until:
+                return
+            await asyncio.sleep(_POLL_SECONDS)
 
     @property
     def _is_unsavable(self) -> bool:

@@ -4,6 +4,7 @@ import asyncio
 import re
 from contextlib import suppress
 from contextvars import ContextVar
+from datetime import timedelta
 from itertools import permutations
 from random import Random
 from unittest.mock import patch
@@ -453,6 +454,29 @@ async def test_a_new_nodes_library_belongs_to_its_host_only_before_the_first_com
     await new.start()
     await asyncio.sleep(5)
     assert deployer_of(first).deployment.code.per_host == (() if has_commands else ("money",))
+
+
+class Ticking(Shop):
+    name = "Shop"
+
+    @command
+    def tick(self, context: Context) -> None:
+        context.call_after(timedelta(milliseconds=1), Ticking.tick)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_clean_stop_of_a_single_node_leaves_no_timer_to_replay(seed):
+    @shop_test(machine=Ticking, nodes=1, seed=seed)
+    async def scenario(world):
+        (host,) = world.hosts
+        async with client_of(world, "buyer") as client:
+            await client.call(Ticking.tick)
+        await asyncio.sleep(0.05 + seed / 3_000)
+        state = node_of(host).replica(0).raft.state
+        await host.stop()
+        assert state.snapshot.index == state.log.last.index
+
+    scenario()
 
 
 class Migrated(Shop, predecessor=Shop):
