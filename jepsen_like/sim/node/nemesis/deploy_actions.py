@@ -139,10 +139,10 @@ class DeployOperator:
             if request is not None and is_read and request[0] not in returned and not accepts:
                 world.trace.count("event/previous-release-returned")
                 named, group = request
-                # The previous release also lacks a concurrent upgrade of the classes.
+                # The previous release also lacks a concurrent upgrade of the classes, and may lack nothing else.
                 in_force = group.machines.classes.index(group.class_in_force)
                 returned[named] = (
-                    previous.with_version_of(in_force),
+                    (release if _has_switched(group, release) else previous).with_version_of(in_force),
                     release.with_version_of(named.class_index),
                 )
                 await self._install(named, returned[named][0], fault.down, is_clean=True)
@@ -197,20 +197,17 @@ class DeployOperator:
             world.call_later(down, host.start)
 
     def _is_in_force(self, release: _Release) -> bool:
-        def has_switched(group: SimGroup) -> bool:
-            classes = group.machines.classes
-            wanted = [
-                make for index, make in enumerate(classes) if index & release.mask == release.bits
-            ] or classes
-            codes = [with_library(group.machines.code_of(make), release.library) for make in wanted]
-            return any(code.may_run(in_force) for in_force in group.named_codes()[-1:] for code in codes)
-
-        return any(serving_groups(self._world)) and all(map(has_switched, self._world.live_groups))
+        world = self._world
+        return any(serving_groups(world)) and all(
+            _has_switched(group, release) for group in world.live_groups
+        )
 
     def _all_have_state(self) -> bool:
-        """Return whether all members with the code in force run it. Until then, only one may have the state."""
+        """Return whether some member runs the code in force, and all that have it. Only one may have the state."""
         return not any(
-            deployer.standby is not None and deployer.is_in_force and host.context.is_member(host.id)
+            deployer.standby is not None
+            and (deployer.is_in_force or deployer.is_unserved)
+            and host.context.is_member(host.id)
             for host, deployer in self._deployers()
         )
 
@@ -233,6 +230,13 @@ class DeployOperator:
                 world.effects.count(f"power-fails-when-{fault.power_fails}")
         elif self._task is not None and not self._task.done():
             world.call_later(_STEP_POLL, lambda: self._watch_steps(fault))
+
+
+def _has_switched(group: SimGroup, release: _Release) -> bool:
+    classes = group.machines.classes
+    wanted = [make for index, make in enumerate(classes) if index & release.mask == release.bits] or classes
+    codes = [with_library(group.machines.code_of(make), release.library) for make in wanted]
+    return any(code.may_run(in_force) for in_force in group.named_codes()[-1:] for code in codes)
 
 
 def _is_ready(host: Host) -> bool:
