@@ -10,6 +10,7 @@ from raftlog.util.fork_safety import check_grpc
 _KEEPALIVE_MS = 5_000
 _KEEPALIVE_TIMEOUT_MS = 2_500
 _PING_TIMEOUT_MS = 5_000
+_WATCHED_TIMEOUT_MS = 120_000
 _CLIENT_KEEPALIVE_MS = 20_000
 _CONNECT_TIMEOUT_MS = 1_000
 _RECONNECT_MS = 250
@@ -75,18 +76,28 @@ def channel_options(limits: TransportLimits) -> list[tuple[str, int]]:
 
 
 def open_channel(
-    address: str, tls: OutgoingTls | None, limits: TransportLimits, *, receives_data: bool = True
+    address: str,
+    tls: OutgoingTls | None,
+    limits: TransportLimits,
+    *,
+    receives_data: bool = True,
+    is_watched: bool = False,
 ) -> grpc.aio.Channel:
     """Create a gRPC channel to `host:port`. The channel connects on first use.
 
     Set `receives_data` to False if all responses are tiny. gRPC then sends no pings to tune its receive window.
+    Set `is_watched` if the caller notices silence by itself. On a slow link, gRPC's pings wait behind the data, and
+    their short timeouts would end a transfer that makes progress.
 
     Raises:
         BadTlsFiles: a TLS file is missing or invalid.
         RuntimeError: gRPC is not usable in this process, for example after a fork.
     """
     check_grpc()
-    options: list[tuple[str, int | str]] = [*channel_options(limits)]
+    values = dict(channel_options(limits))
+    if is_watched:
+        values["grpc.keepalive_timeout_ms"] = values["grpc.http2.ping_timeout_ms"] = _WATCHED_TIMEOUT_MS
+    options: list[tuple[str, int | str]] = [*values.items()]
     if not receives_data:
         options.append(("grpc.http2.bdp_probe", 0))
     if tls is None:

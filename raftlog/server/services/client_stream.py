@@ -54,6 +54,7 @@ from raftlog.transport.client.frames import (
 )
 from raftlog.transport.client.link import Link, LinkBroken
 from raftlog.transport.client.local_link import LocalLink
+from raftlog.transport.client.pieces import node_end
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
 
@@ -84,7 +85,7 @@ class ClientStream:
 
     def __init__(self, dispatcher: Dispatcher, link: Link, permit: Permit | None, client: str = "") -> None:
         node = self._node = dispatcher.node
-        self._link = link
+        self._link = node_end(link)
         limits = self._limits = dispatcher.limits
         self._permit = permit
         self._calls = 0

@@ -47,6 +47,7 @@ from raftlog.transport.client.frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.client.link import Link, LinkBroken
+from raftlog.transport.client.pieces import node_end
 from raftlog.transport.struct_codec import BadFrame
 
 POSITION_SECONDS = 1.0
@@ -116,6 +117,7 @@ class EventService:
         Raises:
             BadFrame: the client violates the protocol.
         """
+        link = node_end(link)
         frame = await link.receive()
         if frame is None:
             return

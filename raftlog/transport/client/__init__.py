@@ -2,6 +2,7 @@
 
 - `link`: the `Link` and `Dialer` interfaces.
 - `frames`: the wire format of calls and event subscriptions.
+- `pieces`: large frames in pieces, which show a slow transfer's progress.
 - `consistency`: the consistency levels of reads.
 - `grpc_link`: links over gRPC.
 - `socket_link`: direct connections for threads without an event loop.

@@ -197,6 +197,14 @@ decode_queries = partial(decode_rows, msgspec.msgpack.Decoder(list[Query]))
 decode_runs = partial(decode_rows, msgspec.msgpack.Decoder(list[tuple[int, list[Result]]]))
 
 
+def result_in(runs: Sequence[ReplyRun], call_number: int) -> Result | None:
+    """Return the result of the call with this number, or None if the runs have no such result."""
+    for first, results in runs:
+        if 0 <= call_number - first < len(results):
+            return results[call_number - first]
+    return None
+
+
 class Probe(msgspec.Struct, frozen=True, array_like=True):
     """A client's question which leaders a node follows in some groups."""
 

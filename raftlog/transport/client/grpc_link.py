@@ -110,7 +110,7 @@ class GrpcDialer:
 
     async def _open_stream(self, address: str, purpose: Purpose) -> "tuple[DialedLink, str]":
         """Open a gRPC stream, and return the stream with the node's offer of a direct connection, if any."""
-        channel = open_channel(address, self._tls, self._limits)
+        channel = open_channel(address, self._tls, self._limits, is_watched=True)
         method = SERVICE + purpose.value
         # gRPC does not expose the task that waits for the end of a call, but `abandon` must await it. That task is
         # created in the call's first step, and callbacks run in FIFO order, so the recorder catches it.

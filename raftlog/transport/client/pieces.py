@@ -1,0 +1,225 @@
+"""Sends a large frame in pieces, so that a client can tell a slow transfer from a dead link.
+
+gRPC delivers only whole messages, and the buffers on the way hide how much of a message has left. So each side splits
+its large frames, and a node acknowledges the pieces that it receives.
+
+Every message stays valid protobuf, with two fields that all frames reserve. An empty field 15 at the start of a side's
+first frame says that this side accepts pieces. Later, field 15 holds a piece, and field 16 a frame's last piece. An
+empty piece is an acknowledgement.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from raftlog.transport.client.frames import ClientFrame, decode_client_frame, encode_client_frame
+from raftlog.transport.client.link import BlockingLink, Link, Purpose
+from raftlog.transport.client.local_link import LocalLink
+from raftlog.transport.limits import TransportLimits
+from raftlog.transport.struct_codec import BadFrame
+
+MAX_WHOLE_BYTES: Final = 16 << 10
+"""The size up to which a frame is not split."""
+_FIRST_PIECE_BYTES: Final = 8 << 10
+_MAX_PIECE_BYTES: Final = 128 << 10
+"""Pieces double up to this size, because each costs as much as a call."""
+_PATIENCE_FACTOR: Final = 4
+"""The multiple of the last piece's time that the next piece may take: twice the size, at half the speed."""
+_MAX_FRAME_BYTES: Final = TransportLimits().message_bytes
+"""A larger frame is sent whole, so that the transport's own limit applies."""
+_ACKNOWLEDGE_SECONDS: Final = 0.1
+"""The min interval between acknowledgements."""
+_HELLO_SECONDS: Final = 1.0
+"""How long a large frame waits for a new link's first response, which says whether the node accepts pieces."""
+
+_MORE, _LAST = b"\x7a", b"\x82\x01"
+_EMPTY: Final = _MORE + b"\x00"
+_LENGTH_BYTES: Final = 3
+
+
+class Progress:
+    """When a link has last shown life. The times are those of the event loop."""
+
+    __slots__ = ("at", "patience", "piece_at")
+
+    def __init__(self) -> None:
+        self.at = float("-inf")
+        """When the last frame, piece or acknowledgement arrived."""
+        self.piece_at = float("-inf")
+        """When the last piece or acknowledgement arrived."""
+        self.patience = 0.0
+        """The seconds that the next piece may need at the link's speed; 0 unless a transfer is under way."""
+
+
+class _End:
+    """The state of one end of a link, without any I/O."""
+
+    def __init__(self, time: Callable[[], float]) -> None:
+        self._time = time
+        self._pieces: list[memoryview] = []
+        self._size = 0
+        self._is_transferring = False
+        """Whether the last message was an acknowledgement, or a piece after which another follows."""
+        self._hello = _EMPTY
+        """What the next frame is prefixed with."""
+        self._is_accepted: bool | None = None
+        """Whether the other end accepts pieces; None until its first message."""
+        self.progress = Progress()
+
+    def _messages(self, frame: bytes) -> Iterator[bytes]:
+        """Yield the messages that carry a frame."""
+        hello, self._hello = self._hello, b""
+        if not (self._is_accepted and MAX_WHOLE_BYTES < len(frame) <= _MAX_FRAME_BYTES):
+            yield hello + frame
+            return
+        content, start, size = memoryview(frame), 0, _FIRST_PIECE_BYTES
+        while piece := content[start : start + size]:
+            start, size, length = start + size, min(2 * size, _MAX_PIECE_BYTES), len(piece)
+            varint = bytes((length & 0x7F | 0x80, length >> 7 & 0x7F | 0x80, length >> 14))
+            yield b"".join((hello, _MORE if start < len(frame) else _LAST, varint, piece))
+            hello = b""
+
+    def _frame_in(self, message: bytes) -> bytes | None:
+        """Return the frame that a message completes, if any. Raises BadFrame."""
+        progress, now = self.progress, self._time()
+        if self._is_accepted is None:
+            self._is_accepted = message.startswith(_EMPTY)
+            message = message.removeprefix(_EMPTY)
+        if not (self._is_accepted and message.startswith((_MORE, _LAST))):
+            progress.at, progress.patience, self._is_transferring = now, 0.0, False
+            return message
+        if self._is_transferring:
+            progress.patience = _PATIENCE_FACTOR * (now - progress.piece_at)
+        progress.at = progress.piece_at = now
+        self._is_transferring = True
+        if message == _EMPTY:
+            return None
+        is_last = message.startswith(_LAST)
+        self._pieces.append(memoryview(message)[len(_LAST if is_last else _MORE) + _LENGTH_BYTES :])
+        self._size += max(len(self._pieces[-1]), _FIRST_PIECE_BYTES)
+        if self._size > _MAX_FRAME_BYTES + _FIRST_PIECE_BYTES:
+            raise BadFrame(f"the pieces of a frame are over the limit of {_MAX_FRAME_BYTES} bytes")
+        if not is_last:
+            return None
+        frame, self._pieces, self._size = b"".join(self._pieces), [], 0
+        progress.patience, self._is_transferring = 0.0, False
+        return frame
+
+
+class ClientEnd(_End):
+    """A client's `Link` that sends and receives large frames in pieces, if the node can."""
+
+    def __init__(self, link: Link, purpose: Purpose = Purpose.CALLS) -> None:
+        super().__init__(asyncio.get_running_loop().time)
+        self._link = link
+        self._purpose = purpose
+        self.close = link.close
+        self._has_response = asyncio.Event()
+
+    async def send(self, frame: bytes) -> None:
+        if len(frame) <= MAX_WHOLE_BYTES and not self._hello:
+            return await self._link.send(frame)
+        if self._is_accepted is None and len(frame) > MAX_WHOLE_BYTES and self._purpose is Purpose.CALLS:
+            # Only a response says whether the node accepts pieces, so ping it.
+            await self.send(encode_client_frame(ClientFrame(group=decode_client_frame(frame).group)))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_HELLO_SECONDS):
+                    await self._has_response.wait()
+        for message in self._messages(frame):
+            await self._link.send(message)
+        return None
+
+    async def receive(self) -> bytes | None:
+        while (message := await self._link.receive()) is not None:
+            if (frame := self._accept(message)) is not None:
+                return frame
+        return None
+
+    async def receive_within(self, seconds: float) -> bytes | None:
+        """Like `receive`, but raise TimeoutError if nothing at all arrives for `seconds`."""
+        while True:
+            async with asyncio.timeout(max(seconds, self.progress.patience)):
+                if (message := await self._link.receive()) is None:
+                    return None
+            if (frame := self._accept(message)) is not None:
+                return frame
+
+    def _accept(self, message: bytes) -> bytes | None:
+        if self._is_accepted is None:
+            self._has_response.set()
+        return self._frame_in(message)
+
+
+class BlockingEnd(_End):
+    """A `BlockingLink` that sends and receives large frames in pieces, if the node can."""
+
+    def __init__(self, link: BlockingLink, time: Callable[[], float]) -> None:
+        super().__init__(time)
+        self._link = link
+        self.shut_down = link.shut_down
+
+    @property
+    def has_response(self) -> bool:
+        """Whether the node has said if it accepts pieces. Until then, a large frame is sent whole."""
+        return self._is_accepted is not None
+
+    def send(self, frame: bytes) -> None:
+        for message in self._messages(frame):
+            self._link.send(message)
+
+    def receive(self, timeout: float) -> bytes | None:
+        """Return the next frame, or None after `timeout` seconds or after a mere piece."""
+        message = self._link.receive(timeout)
+        return None if message is None else self._frame_in(message)
+
+
+class NodeEnd(_End):
+    """A node's `Link` that sends and receives large frames in pieces, if the client can."""
+
+    def __init__(self, link: Link) -> None:
+        super().__init__(asyncio.get_running_loop().time)
+        self._link = link
+        self.close = link.close
+        self._is_sending = False
+        self._acknowledging: asyncio.Event | None = None
+        self._acknowledged_at = float("-inf")
+
+    async def send(self, frame: bytes) -> None:
+        self._is_sending = True
+        try:
+            if self._acknowledging is not None:
+                await self._acknowledging.wait()
+            if len(frame) <= MAX_WHOLE_BYTES and not self._hello:
+                await self._link.send(frame)
+            else:
+                for message in self._messages(frame):
+                    await self._link.send(message)
+        finally:
+            self._is_sending = False
+
+    async def receive(self) -> bytes | None:
+        while (message := await self._link.receive()) is not None:
+            frame = self._frame_in(message)
+            if not self._is_accepted:
+                self._hello = b""
+            if frame is not None:
+                return frame
+            # What the node is sending shows the client just as well that the link works.
+            if not self._is_sending and self.progress.at >= self._acknowledged_at + _ACKNOWLEDGE_SECONDS:
+                await self._acknowledge()
+        return None
+
+    async def _acknowledge(self) -> None:
+        self._acknowledged_at = self.progress.at
+        done = self._acknowledging = asyncio.Event()
+        try:
+            await self._link.send(_EMPTY)
+        finally:
+            self._acknowledging = None
+            done.set()
+
+
+def node_end(link: Link) -> Link:
+    """Return the link with which a node serves a stream. A client in the node's process needs no pieces."""
+    return link if isinstance(link, LocalLink) else NodeEnd(link)

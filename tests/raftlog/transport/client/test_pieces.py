@@ -1,0 +1,64 @@
+"""Frames of any size arrive unchanged, also at an end of an earlier release."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from raftlog.testing.loop import run
+from raftlog.transport.client.frames import (
+    ClientFrame,
+    NodeFrame,
+    decode_client_frame,
+    encode_client_frame,
+    encode_node_frame,
+)
+from raftlog.transport.client.pieces import MAX_WHOLE_BYTES, ClientEnd, NodeEnd
+from raftlog.transport.struct_codec import BadFrame
+from tests.raftlog.server.services.memory_link import MemoryConnection
+
+SIZES = [0, 1, MAX_WHOLE_BYTES - 8, MAX_WHOLE_BYTES, (24 << 10) - 6, (24 << 10) - 5, 1_000_000]
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("new_client, new_node", [(True, True), (True, False), (False, True)])
+def test_frames_arrive_unchanged(new_client, new_node, seed):
+    random = Random(seed)
+    bodies = [random.randbytes(size) for size in [*random.sample(SIZES * 2, 2 * len(SIZES)), 1]]
+
+    async def echo(node):
+        while (frame := await node.receive()) is not None:
+            await node.send(encode_node_frame(NodeFrame(replies=decode_client_frame(frame).commands)))
+
+    async def send(client):
+        for body in bodies:
+            await client.send(encode_client_frame(ClientFrame(commands=body)))
+
+    async def main():
+        connection = MemoryConnection(2)
+        client = ClientEnd(connection.client) if new_client else connection.client
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(echo(NodeEnd(connection.node) if new_node else connection.node))
+            tasks.create_task(send(client))
+            for body in filter(None, bodies):
+                while not (frame := await client.receive()):  # the response to a ping or an empty call
+                    pass
+                assert frame == encode_node_frame(NodeFrame(replies=body))
+            await client.close()
+
+    run(main(), seed=seed)
+
+
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_a_frame_that_never_ends_is_rejected(size):
+    async def main():
+        connection = MemoryConnection(2_000)
+        node = NodeEnd(connection.node)
+        await connection.client.send(b"\x7a\x00")
+        await node.receive()
+        for _ in range(1_600):
+            await connection.client.send(b"\x7a\x80\x80\x00" + bytes(size))
+        with pytest.raises(BadFrame, match="over the limit"):
+            await node.receive()
+
+    run(main())
