@@ -86,11 +86,15 @@ class AddressPicker:
         if self._nodes is not None:
             self._nodes.record_silence(address)
 
+    def record_connected(self, address: str) -> None:
+        """Record which node the engine uses. That need not be the last address from `next`, since dials overlap."""
+        self._leader_hint = None
+
     def avoids(self, address: str) -> bool:
         """Return whether a redirect to `address` would probably cost another timeout."""
         return False
 
-    def record_success(self) -> None:
+    def record_success(self, address: str = "") -> None:
         """Reset the failure count and the backoff, because the current node has served a call."""
         if self._failures or self._redirects:
             self._failures = self._redirects = 0
@@ -152,8 +156,12 @@ class ReplicaPicker(AddressPicker):
         self._has_served = False
         """Whether the current node has served a call since it was dialed."""
 
-    def record_success(self) -> None:
-        self._last_served = self._current
+    def record_connected(self, address: str) -> None:
+        self._current = address
+        super().record_connected(address)
+
+    def record_success(self, address: str = "") -> None:
+        self._last_served = self._current = address or self._current
         self._has_served = True
         super().record_success()
 

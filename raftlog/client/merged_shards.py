@@ -32,6 +32,7 @@ from raftlog.transport.client.frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
+from raftlog.transport.client.pieces import ClientEnd
 from raftlog.transport.struct_codec import BadFrame
 
 SILENCE_TIMEOUT = 4.0
@@ -69,7 +70,7 @@ class _Shard:
 class _Stream:
     address: str
     shards: dict[GroupId, _Shard]
-    link: Link | None = None
+    link: ClientEnd | None = None
     reader: asyncio.Task[None] | None = None
     takes_shards: bool | None = None
     """Whether shards can be added to the stream. None until the node's first frame."""
@@ -388,11 +389,12 @@ class MergedShards:
         try:
             on_response = await wait_to_dial(stream.address)
             async with asyncio.timeout(SILENCE_TIMEOUT):
-                stream.link = await self._dialer.dial(stream.address, Purpose.EVENTS)
+                stream.link = ClientEnd(
+                    await self._dialer.dial(stream.address, Purpose.EVENTS), Purpose.EVENTS
+                )
                 await stream.link.send(request)
             while stream.shards:
-                async with asyncio.timeout(SILENCE_TIMEOUT):
-                    frame = await stream.link.receive()
+                frame = await stream.link.receive_within(SILENCE_TIMEOUT)
                 on_response()
                 if frame is None:
                     raise LinkBroken("the node ended the stream")

@@ -33,7 +33,8 @@ class ClientLimits:
     ping_after: float = 1.0
     """Seconds of silence, with calls in flight, after which the client pings the node.
 
-    If the ping gets no response, the client asks other nodes whether they know a newer leader.
+    If the ping gets no response, or commands wait this long while the node applies nothing, the client asks other nodes
+    whether they know a newer leader.
     """
     silence_timeout: float = 3.0
     """Seconds of silence, with calls in flight, after which the client tries another node in any case.
@@ -41,11 +42,11 @@ class ClientLimits:
     Placed state machines use two thirds of this time, and half of `ping_after`.
     """
     dial_timeout: float = 2.0
-    """Seconds allowed for connecting to one address."""
+    """Seconds allowed for connecting to one address. After a quarter of this time, the next address is dialed too."""
     refusal_timeout: float = 0.5
     """Seconds for which a node may reject every call before the client tries another node."""
     avoid: float = 5.0
-    """Seconds for which the client stays with a working node after failing to reach the leader that the node named."""
+    """Seconds for which a client with a working node does not dial a leader again that it has failed to reach."""
     drain: float = 0.5
     """Seconds to wait for outstanding results before moving from a follower to the leader."""
     blocking_links: int = 1

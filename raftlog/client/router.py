@@ -43,6 +43,7 @@ from raftlog.transport.client.frames import (
     decode_node_frame,
 )
 from raftlog.transport.client.link import BlockingDialer, Dialer, Link, LinkBroken, Purpose
+from raftlog.transport.client.pieces import ClientEnd
 from raftlog.transport.struct_codec import BadFrame
 
 E = TypeVar("E", bound=Engine)
@@ -565,7 +566,7 @@ class SharedLinks:
             stream = self._streams.get(address)
             if stream is None or stream.end_reason is not None:
                 stream = self._streams[address] = _SharedStream(
-                    await self._dialer.dial(address), self._silence_timeout
+                    ClientEnd(await self._dialer.dial(address)), self._silence_timeout
                 )
                 self._tasks.create_task(stream.run(), name=f"share {address}")
         return stream.attach(group)
@@ -591,8 +592,9 @@ class _SharedStream:
     the other engines.
     """
 
-    def __init__(self, link: Link, silence_timeout: float) -> None:
+    def __init__(self, link: ClientEnd, silence_timeout: float) -> None:
         self._link = link
+        self.progress = link.progress
         self._silence_timeout = silence_timeout
         self._group_links: dict[GroupId, _GroupLink] = {}
         self._outbox: asyncio.Queue[bytes] = asyncio.Queue()
@@ -623,7 +625,7 @@ class _SharedStream:
         since = self._unanswered_since
         if not self._group_links:
             self._stop("no group uses the stream any more")
-        elif since is not None and self._time() - since >= self._silence_timeout / 2:
+        elif since is not None and self._time() - max(since, self.progress.at) >= self._silence_timeout / 2:
             self._stop("the node stopped responding")
 
     def _stop(self, reason: str) -> None:
@@ -675,6 +677,8 @@ class _GroupLink:
         self._stream = stream
         self._group = group
         self._closed = False
+        self.progress = stream.progress
+        """The stream's progress, because this group's frames may wait behind those of other groups."""
         self.frames: deque[bytes] = deque()
         self.changed = asyncio.Event()
 

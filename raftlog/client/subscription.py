@@ -53,6 +53,7 @@ from raftlog.transport.client.frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
+from raftlog.transport.client.pieces import ClientEnd
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.util.fork_safety import check_same_process, fork_count
@@ -153,7 +154,7 @@ class Subscription(Generic[E]):
         """The id of the history that all positions belong to. Taken from the start position or the first frame."""
         self._received: deque[Emitted] = deque()
         # The current connection.
-        self._link: Link | None = None
+        self._link: ClientEnd | None = None
         self._on_response: Callable[[], None] = no_dial
         self._abandon = abandon
         self._address = ""
@@ -361,8 +362,7 @@ class Subscription(Generic[E]):
         if link is None:
             return None
         try:
-            async with asyncio.timeout(SILENCE_TIMEOUT):
-                frame = await link.receive()
+            frame = await link.receive_within(SILENCE_TIMEOUT)
             self._on_response()
             if frame is not None:
                 return decode_events_frame(frame)
@@ -568,7 +568,7 @@ class Subscription(Generic[E]):
             raise HistoryChanged(self.position, first.in_history(history))
         return False
 
-    async def _dial(self) -> Link | None:
+    async def _dial(self) -> ClientEnd | None:
         """Connect to the next node and subscribe from `_next`. Return None if the attempt fails."""
         self._address, pause = self._addresses.next()
         if pause:
@@ -576,7 +576,7 @@ class Subscription(Generic[E]):
         self._on_response = await wait_to_dial(self._address)
         try:
             async with asyncio.timeout(SILENCE_TIMEOUT):
-                self._link = await self._dialer.dial(self._address, Purpose.EVENTS)
+                self._link = ClientEnd(await self._dialer.dial(self._address, Purpose.EVENTS), Purpose.EVENTS)
                 await self._link.send(encode_subscribe_frame(self._request()))
         except (LinkBroken, TimeoutError) as error:
             await self._fail_over(NodeFailure.of_error(error))

@@ -106,6 +106,8 @@ class SimNetwork:
         self.dns: dict[str, list[str]] = {}
         """The hosts that each DNS name resolves to."""
         self._slow: dict[tuple[str, str], Micros] = {}
+        self._narrow: dict[tuple[str, str], tuple[float, Micros]] = {}
+        """The bytes per second of each limited route, and until when the route is busy."""
         self._cuts: dict[tuple[str, str], int] = {}
         self._cut_serial = 0
         self._hung: dict[str, deque[tuple[str, Callable[[], None]]]] = {}
@@ -155,6 +157,13 @@ class SimNetwork:
             self._slow[origin, target] = extra
         else:
             self._slow.pop((origin, target), None)
+
+    def narrow(self, origin: str, target: str, bytes_per_second: float | None) -> None:
+        """Limit the rate that the streams from `origin` to `target` share. None removes the limit."""
+        if bytes_per_second is None:
+            self._narrow.pop((origin, target), None)
+        else:
+            self._narrow[origin, target] = bytes_per_second, self._narrow.get((origin, target), (0, 0))[1]
 
     def hang(self, host: str) -> None:
         """Stop delivering frames to a host, while keeping its connections open."""
@@ -232,6 +241,15 @@ class SimNetwork:
         low, high = self.conditions.delay
         base_delay = low + int(self.random.random() * (high - low + 1))
         return base_delay + self._slow.get((origin, target), 0) if self._slow else base_delay
+
+    def transmit(self, origin: str, target: str, size: int) -> Micros:
+        """Occupy a route with `size` bytes, and return the time at which the last of them leaves."""
+        if (limit := self._narrow.get((origin, target))) is None:
+            return self.loop.micros
+        rate, busy_until = limit
+        busy_until = max(busy_until, self.loop.micros) + round(size / rate * 1e6)
+        self._narrow[origin, target] = rate, busy_until
+        return busy_until
 
     def chance(self, probability: float) -> bool:
         """Return True with the given probability. Probabilities of 0 and 1 do not consume a random number."""
@@ -312,7 +330,11 @@ class DeliveryQueue:
     ) -> None:
         """Send a frame of `charge` bytes. `arrive` is called on delivery, and `lost` if a cut drops the frame."""
         network = self._network
-        due = network.loop.micros + network.delay(self._origin, self._target) + extra
+        due = (
+            network.transmit(self._origin, self._target, charge)
+            + network.delay(self._origin, self._target)
+            + extra
+        )
         if self._frames:
             due = max(due, self._frames[-1][0])
         self._frames.append((due, charge, arrive, lost))

@@ -3,7 +3,8 @@
 - `engine`: `Engine`, of which a client has one per group.
 - `ordered_engine`: `OrderedEngine`, the engine of a pipeline.
 - `blocking_attempts`: the first attempt of a blocking call, in the caller's own thread.
-- `connection`: dialing, failure detection and moving to the leader.
+- `connection`: the choice of the node, for both kinds of client. It owns `dials`, `watchdog` and `leader_search`.
+- `frame_builder`: batching and flow control.
 - `witnessed_reads`: linearizable reads in one round trip.
 - `session`: opening, renewing and closing the session, and its sequence numbers.
 - `pending_calls`, `queues`: unresolved calls, and the queues that hold them.

@@ -13,14 +13,16 @@ from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 from raftlog.client.engine import pending_calls
-from raftlog.client.engine.connection import PING_GRACE
 from raftlog.client.engine.engine import EXECUTED, Engine
 from raftlog.client.engine.pending_calls import PendingCall
+from raftlog.client.engine.watchdog import Verdict, Watchdog
+from raftlog.client.engine.witnessed_reads import BUSY_PAUSE, BlockingRound
 from raftlog.client.options import ClientLimits
 from raftlog.machine.result import Result
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.client.frames import NodeFrame, Routing, decode_node_frame, decode_runs
-from raftlog.transport.client.link import BlockingDialer, BlockingLink, LinkBroken
+from raftlog.transport.client.frames import NodeFrame, Routing, decode_node_frame, decode_runs, result_in
+from raftlog.transport.client.link import BlockingDialer, LinkBroken
+from raftlog.transport.client.pieces import MAX_WHOLE_BYTES, BlockingEnd
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import call_soon_if_open
 
@@ -36,7 +38,7 @@ _REDIAL_SECONDS = 10.0
 class _PooledLink:
     """A blocking link to the node that the engine is connected to."""
 
-    link: BlockingLink
+    link: BlockingEnd
     routing: Routing
     """The engine's routing when the link was opened."""
     closing: asyncio.Event
@@ -97,6 +99,9 @@ class BlockingAttempts:
             if pooled.closing.is_set() or not is_routed_here():
                 self._call_soon(pooled.closing.set)
                 return None
+            if call.size > MAX_WHOLE_BYTES and not pooled.link.has_response:
+                self._idle[pooled] = None  # the engine's link sends such a call in pieces
+                return None
             pooled.call_number += 1
             reads = engine.witnessed_reads if call.level == Level.LINEARIZABLE else None
             round_ = None if reads is None else reads.begin_blocking_round()
@@ -108,12 +113,14 @@ class BlockingAttempts:
                 return None
             sent_at = engine.time
             pooled.link.send(frame)
-            is_in_doubt = round_ is not None and not round_.wait()
-            response, result = self._await_response(pooled, call)
-            if response is not None and response.offer and reads is not None:
-                reads.record_ordinary_read(response.offer, engine.time - sent_at)
-            if response is not None and is_in_doubt:
-                result = None
+            if round_ is None:
+                response, result = self._await_response(pooled, call)
+            else:
+                response, result = self._await_witnessed(pooled, call, round_)
+            if response is not None:
+                self._idle[pooled] = None
+                if response.offer and reads is not None:
+                    reads.record_ordinary_read(response.offer, engine.time - sent_at)
             if result is not None and (response is None or result.kind in EXECUTED):
                 engine.release(call)
                 return result
@@ -130,40 +137,61 @@ class BlockingAttempts:
                 self._call_soon(pooled.closing.set)
             raise
 
+    def _await_witnessed(
+        self, pooled: _PooledLink, call: PendingCall, round_: BlockingRound
+    ) -> tuple[NodeFrame | None, Result | None]:
+        """Like `_await_response`, but return the response without its result unless the read is confirmed."""
+        is_confirmed, confirmed_at = round_.wait(), self._engine.time
+        response, result = self._await_response(pooled, call)
+        if response is None:
+            return response, result
+        if is_confirmed:
+            round_.record(confirmed_at)
+        asked_at = self._engine.time
+        while is_confirmed is None:
+            pooled.call_number += 1
+            pooled.link.send(self._engine.confirmation_frame(pooled.routing, pooled.call_number))
+            confirmation, outcome = self._await_response(pooled, call)
+            if confirmation is None:
+                return None, outcome
+            is_confirmed = round_.choice.is_confirmed_by(confirmation, outcome, self._engine.time - asked_at)
+            if is_confirmed is None:
+                with suppress(LinkBroken, BadFrame):  # the next attempt finds that out
+                    pooled.link.receive(BUSY_PAUSE)
+        return response, result if is_confirmed else None
+
     def _await_response(
         self, pooled: _PooledLink, call: PendingCall
     ) -> tuple[NodeFrame | None, Result | None]:
-        """Wait for the response to a call that was just sent, and return or close the link.
+        """Wait for the response to the link's last frame. If there is none, close the link.
 
         Return the response and its result; only a result if the call's deadline has passed; or neither if the link
         was lost.
         """
-        engine, link, limits = self._engine, pooled.link, self._limits
+        engine, link, now = self._engine, pooled.link, self._engine.time
         address, delay_reason, result = engine.address, "", None
-        now = received_at = engine.time
-        pings = 0
+        watchdog, check_at = Watchdog(self._limits, link.progress, now), now + self._limits.ping_after
         with suppress(LinkBroken, BadFrame):
             while now < call.deadline:
-                pause = limits.ping_after * (PING_GRACE if pings else 1 / 2)
-                received = link.receive(min(pause, call.deadline - now))
-                now = engine.time
-                if received is not None:
+                if (received := link.receive(min(check_at, call.deadline) - now)) is not None:
                     response = decode_node_frame(received)
-                    if (own_result := _result_in(response, pooled.call_number)) is not None:
+                    if (
+                        own_result := result_in(decode_runs(response.replies), pooled.call_number)
+                    ) is not None:
                         engine.record_progress(response)
-                        self._idle[pooled] = None
                         if response.leader or response.members:
-                            self._call_soon(engine.follow_hints, response)
+                            self._call_soon(engine.connection.follow_hints, response)
                         return response, own_result
-                    received_at, delay_reason, pings = now, response.held_up_by, 0
-                elif now - received_at >= limits.silence_timeout:
-                    self._call_soon(self._leave_silent_node, pooled)
-                    break
-                elif now - received_at >= limits.ping_after:
-                    if pings == 1:
-                        self._call_soon(engine.suspect_leader)
-                    link.send(engine.ping_frame)
-                    pings += 1
+                    watchdog.record_applied(response.applied)
+                    delay_reason = response.held_up_by
+                if (now := engine.time) >= check_at:
+                    verdict = watchdog.check(now, has_commands=call.level is pending_calls.COMMAND)
+                    self._call_soon(self._follow_verdict, pooled, verdict)
+                    if verdict.silent_seconds:
+                        break
+                    if verdict.should_ping:
+                        link.send(engine.ping_frame)
+                    check_at = now + verdict.pause
             else:
                 result = pending_calls.deadline_passed(call, pending_calls.no_response(address, delay_reason))
         self._call_soon(pooled.closing.set)
@@ -203,7 +231,7 @@ class BlockingAttempts:
         except LinkBroken:
             self._dial_after = self._engine.time + _REDIAL_SECONDS
             return
-        pooled = _PooledLink(link, self._engine.routing, closing)
+        pooled = _PooledLink(BlockingEnd(link, self._loop.time), self._engine.routing, closing)
         try:
             self._idle[pooled] = None
             await closing.wait()
@@ -221,15 +249,7 @@ class BlockingAttempts:
         for closing in self._owners.values():
             closing.set()
 
-    def _leave_silent_node(self, pooled: _PooledLink) -> None:
-        """Make the engine try another node, instead of waiting out the same silence on its own link."""
+    def _follow_verdict(self, pooled: _PooledLink, verdict: Verdict) -> None:
+        """Have the engine's connection act, instead of waiting out the same trouble on its own link."""
         if not pooled.closing.is_set():
-            self._engine.disconnect(f"the node was silent for {self._limits.silence_timeout:g} s")
-
-
-def _result_in(response: NodeFrame, call_number: int) -> Result | None:
-    """Return the result of the call with this number, or None if the response has no such result."""
-    for first, results in decode_runs(response.replies):
-        if 0 <= call_number - first < len(results):
-            return results[call_number - first]
-    return None
+            self._engine.connection.follow_verdict(verdict)

@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from operator import attrgetter
 from random import Random
 from typing import Protocol
 
@@ -19,41 +18,40 @@ from raftlog.client.address_picker import AddressPicker
 from raftlog.client.engine import pending_calls
 from raftlog.client.engine.connection import Connection
 from raftlog.client.engine.expiry import TICK, ExpiryTimer
+from raftlog.client.engine.frame_builder import FrameBuilder
 from raftlog.client.engine.pending_calls import (
     COMMAND,
-    EXPIRED,
     CallBatch,
     CallState,
     PendingCall,
+    Round,
     deliver_results,
 )
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.retries import RetryQueue, drop_unknown_arguments, read_refusal, retryable_refusal
 from raftlog.client.engine.session import INQUIRY, SessionFamily, SessionKeeper
-from raftlog.client.engine.witnessed_reads import ProbeRound, WitnessedReads
+from raftlog.client.engine.witnessed_reads import WitnessedReads
 from raftlog.client.options import EngineOptions
 from raftlog.client.probes import ProbeStreams
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
-from raftlog.machine.call_signatures import Accepted, Adaptation, accepted_in, declare
+from raftlog.machine.call_signatures import Accepted, Adaptation, accepted_in
 from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.state_machine import GROUPS, SESSIONS
-from raftlog.transport.client.consistency import Level, LevelKind
+from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
     MISROUTED,
     ClientFrame,
     NodeFrame,
-    Query,
     ReplyRun,
     Routing,
     decode_node_frame,
     decode_runs,
     encode_client_frame,
-    encode_rows,
 )
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.struct_codec import BadFrame
@@ -63,7 +61,6 @@ from raftlog.util.waiting import DELAYS_LOGGER
 
 _delays = logging.getLogger(DELAYS_LOGGER)
 _QUEUED = CallState.QUEUED
-_method = attrgetter("method")
 _running_loop = asyncio._get_running_loop
 EXECUTED = (Kind.OK, Kind.ERROR)
 _INITIAL_BACKOFF = 0.02
@@ -115,7 +112,6 @@ class Engine:
         self._loop = asyncio.get_running_loop()
         self._forks_at_open = fork_count()
         self._random = random
-        self._follows_hints = options.follow
         self.limits = options.limits
         self._call_bytes = options.limits.call_bytes
         self._in_session = options.session or self.ordered
@@ -125,10 +121,14 @@ class Engine:
         self._in_flight = CallsInFlight()
         self._retry_queue = RetryQueue(self._loop, self._requeue)
         self._expiry = ExpiryTimer(self._loop, self._unresolved_calls, self._expire)
-        self._picker = picker or AddressPicker(addresses, random)
-        self._connection = Connection(self, self._picker, dialer, options.limits, probes)
-        self.witnessed_reads = None if probes is None else WitnessedReads(self, probes, random)
-        self._wake = self._connection.wake
+        picker = picker or AddressPicker(addresses, random)
+        self.connection = Connection(
+            self, picker, dialer, options.limits, probes, follows_hints=options.follow
+        )
+        self.witnessed_reads = (
+            None if probes is None else WitnessedReads(self, self.connection, probes, random)
+        )
+        self._wake = self.connection.wake
         self._sessions = SessionKeeper(
             self._loop,
             self._queues,
@@ -146,7 +146,7 @@ class Engine:
             self._sessions,
             self._resolve,
             self._hold_if_late,
-            self._name_witnesses,
+            (lambda queries: b"") if self.witnessed_reads is None else self.witnessed_reads.name_witnesses,
         )
         self._adaptations: dict[tuple[str, bytes], Adaptation] = {}
         """How to rewrite the calls of the methods that the nodes' class declares differently."""
@@ -171,16 +171,14 @@ class Engine:
         """The position in the event stream that the query results of the latest frame reflect."""
         self._delay_reason = ""
         """The node's explanation of why calls in flight are delayed, for timeout messages."""
-        self._timed_read: tuple[PendingCall, float] | None = None
-        """An ordinary linearizable read in flight, and when it was sent."""
 
     async def run(self) -> None:
         """Connect to a node and exchange frames whenever there are calls, until `finish` is called."""
         if self.witnessed_reads is None:
-            return await self._connection.run()
+            return await self.connection.run()
         async with asyncio.TaskGroup() as tasks:
             choosing = tasks.create_task(self.witnessed_reads.run(), name="choose witnesses")
-            await self._connection.run()
+            await self.connection.run()
             choosing.cancel()
         return None
 
@@ -352,12 +350,12 @@ class Engine:
     @property
     def address(self) -> str:
         """The address of the current link, or of the last link."""
-        return self._connection.address
+        return self.connection.address
 
     @property
     def is_connected(self) -> bool:
         """Whether the engine has a link that it intends to keep."""
-        return self._connection.connected and not (self._connection.draining or self._closed)
+        return self.connection.connected and not (self.connection.draining or self._closed)
 
     @property
     def is_closed(self) -> bool:
@@ -419,44 +417,11 @@ class Engine:
         final: Result = await answer
         return final
 
-    def disconnect(self, reason: str) -> None:
-        """Drop the link to a silent node, and connect to another node."""
-        self._connection.leave_silent_node(reason)
-
-    def suspect_leader(self) -> None:
-        """Leave the current node as soon as another node knows a newer leader, unless the current node responds."""
-        self._connection.suspect_leader()
+    def confirmation_frame(self, routing: Routing, call_number: int) -> bytes:
+        """Return the frame with which a node confirms a read in place of its witnesses. Thread-safe."""
+        return self._frames.confirmation_frame(routing, call_number)
 
     # Witnessed reads.
-
-    def other_addresses(self) -> Sequence[str]:
-        return self._picker.others(self.address)
-
-    def _name_witnesses(self, queries: Sequence[PendingCall]) -> bytes:
-        """Start the probes for the queries of a new frame, and return the value of `ClientFrame.witnesses`."""
-        if self.witnessed_reads is None:
-            return b""
-        kind = LevelKind.LINEARIZABLE
-        reads = [call for call in queries if call.level is not None and call.level.promise == kind]
-        if not reads:
-            return b""
-        round_ = self.witnessed_reads.begin_round()
-        for call in reads:
-            call.round = round_
-        if round_ is not None:
-            return round_.choice.encoded
-        # A long poll must not keep other reads from being timed.
-        if self._timed_read is None or self.time - self._timed_read[1] > self.limits.ping_after:
-            self._timed_read = reads[0], self.time
-        return b""
-
-    def _record_offer(self, reads: WitnessedReads, offer: bytes) -> None:
-        if offer:
-            reads.record_offer(offer)
-        if self._timed_read is not None and self._timed_read[0].state is not CallState.SENT:
-            (call, sent_at), self._timed_read = self._timed_read, None
-            if offer and call.state is CallState.DONE:
-                reads.record_ordinary_read(offer, self.time - sent_at)
 
     def _handle_withheld(self, position: Position, runs: Sequence[ReplyRun]) -> None:
         """Handle results whose round has ended. Calls that were resent meanwhile have other numbers."""
@@ -519,7 +484,7 @@ class Engine:
                 if call.last_refusal
                 else ""
             )
-            return pending_calls.no_response(self._connection.address, self._delay_reason) + last_rejection
+            return pending_calls.no_response(self.connection.address, self._delay_reason) + last_rejection
         family = self._sessions.family
         if family is not None and family.is_waiting(self._sessions) and self._queues.in_session(call):
             return "another shard has not confirmed that this client's session is still open"
@@ -527,15 +492,15 @@ class Engine:
             if candidate is not None and candidate.last_refusal is not None:
                 return self._explain(candidate.last_refusal)
         return (
-            f"{self._connection.address} is busy with earlier calls"
-            if self._connection.connected
-            else self._connection.disconnected_reason
+            f"{self.connection.address} is busy with earlier calls"
+            if self.connection.connected
+            else self.connection.disconnected_reason
         )
 
     def _explain(self, rejection: Refusal) -> str:
         """Return a rejection's reason, and say so if it redirects to a node that does not respond."""
         leader = rejection.leader
-        if leader is None or leader not in self._connection.unresponsive or leader not in rejection.reason:
+        if leader is None or leader not in self.connection.unresponsive or leader not in rejection.reason:
             return rejection.reason
         return f"{rejection.reason.removesuffix(f'; ask {leader}')}, and {leader} does not respond"
 
@@ -545,6 +510,15 @@ class Engine:
         return self._queues.has_unsent()
 
     def next_frame(self, *, ping: bool) -> bytes | None:
+        if (
+            (reads := self.witnessed_reads) is not None
+            and reads.unconfirmed
+            and fork_count() == self._forks_at_open
+        ):
+            # This bypasses the window, which the withheld calls may fill.
+            reads.on_leader_asked(number := self._in_flight.next_number)
+            self._in_flight.next_number += 1
+            return self._frames.confirmation_frame(self.routing, number)
         if not (ping or self._queues.commands or self._queues.plain or self._in_flight.cancelled):
             return None
         if fork_count() != self._forks_at_open:
@@ -552,7 +526,7 @@ class Engine:
         idle = not self._in_flight.calls
         frame = self._frames.next_frame(self.reflected, ping=ping)
         if idle and self._in_flight.calls:
-            self._connection.expect_answer()
+            self.connection.expect_answer()
         return frame
 
     def farewell_frame(self) -> bytes | None:
@@ -567,6 +541,12 @@ class Engine:
     def has_calls_in_flight(self) -> bool:
         return bool(self._in_flight.calls)
 
+    @property
+    def has_commands_in_flight(self) -> bool:
+        return any(
+            call.level is COMMAND and call.state is CallState.SENT for call in self._in_flight.calls.values()
+        )
+
     def can_resend_all(self) -> bool:
         return all(
             call.state is CallState.DONE or self._can_resend(call) for call in self._in_flight.calls.values()
@@ -578,18 +558,19 @@ class Engine:
         if not self._frames.cluster_id:  # bind to this cluster: no other would know the session
             self._frames.cluster_id = response.cluster_id
         self._position = Position(response.applied + 1, response.begun)
-        self._connection.term = response.term
+        self.connection.record_status(response)
         self._delay_reason = response.held_up_by
         if response.held_up_by:
             _delays.debug("%s", response.held_up_by)
         # Adopt the directory before the results, so that misrouted calls are routed correctly next time.
         if response.machines:
             self._update_directory(response.machines)
-        self._handle_results(decode_runs(response.replies))
+        self._handle_results(runs := decode_runs(response.replies))
         self.record_progress(response)
-        self.follow_hints(response)
-        if (response.offer or self._timed_read) and self.witnessed_reads is not None:
-            self._record_offer(self.witnessed_reads, response.offer)
+        if response.leader or response.members:
+            self.connection.follow_hints(response)
+        if self.witnessed_reads is not None:
+            self.witnessed_reads.on_response(response, runs)
 
     def record_progress(self, response: NodeFrame) -> None:
         """Advance `applied` and `reflected`. Thread-safe."""
@@ -598,21 +579,13 @@ class Engine:
         if response.unbound_session:
             self._sessions.on_unbound(response.unbound_session, response.applied)
 
-    def follow_hints(self, response: NodeFrame) -> None:
-        """Adopt the members that a response lists, and move to the leader that the response names."""
-        if self._follows_hints and response.members:
-            self._connection.set_members(response.members)
-        if self._follows_hints and response.leader not in ("", self._connection.address):
-            if self._connection.reachable(response.leader):
-                self._connection.move_to(response.leader)
-
     def _handle_results(self, runs: Sequence[ReplyRun]) -> None:
         """Match results to the calls in flight. Resolve the executed calls together, then handle the rest singly."""
         pop_call, done, size = self._in_flight.calls.pop, CallState.DONE, 0
         executed: list[PendingCall] = []
         outcomes: list[Result] = []
         unfinished: list[tuple[PendingCall, Result]] = []
-        withheld: dict[ProbeRound, list[ReplyRun]] = {}
+        withheld: dict[Round, list[ReplyRun]] = {}
         for first, results in runs:
             for number, result in enumerate(results, first):
                 if (call := pop_call(number, None)) is None:  # a duplicate result
@@ -644,11 +617,11 @@ class Engine:
         if self._successors is not None:
             self._hand_over()
         if executed:
-            self._connection.record_success()
+            self.connection.record_success()
 
     def _handle_failure(self, call: PendingCall, result: Result) -> None:
         """Retry or resolve a call whose result is neither a success nor an error that the state machine declared."""
-        kind, connection = result.kind, self._connection
+        kind, connection = result.kind, self.connection
         if call.client_id == self._sessions.abandoned > 0 and kind in (Kind.FAILED, Kind.SESSION_EXPIRED):
             self._resolve(call, pending_calls.session_lost(call))
             return
@@ -676,7 +649,7 @@ class Engine:
             connection.record_success()
         # An unknown outcome is final unless resending the call is safe.
         if kind is not Kind.UNKNOWN or self._can_resend(call):
-            reason = retryable_refusal(call, result, connection.address, follows=self._follows_hints)
+            reason = retryable_refusal(call, result, connection.address, follows=connection.follows_hints)
             if reason is not None:
                 self._retry(call, reason)
                 return
@@ -762,7 +735,7 @@ class Engine:
 
     def use_dialer(self, dialer: Dialer) -> None:
         """Switch to another dialer, and reconnect once the calls in flight are answered."""
-        self._connection.use_dialer(dialer)
+        self.connection.use_dialer(dialer)
 
     def bind_to(self, cluster: ClusterId) -> None:
         """Accept responses only from `cluster`, unless the engine is already bound to a cluster."""
@@ -903,20 +876,10 @@ class Engine:
         """Resend a call: immediately if the rejection names another leader, otherwise after a delay."""
         call.last_refusal = reason
         _delays.debug("%s", reason.reason)
-        if self._follow_refusal(reason):
+        if self.connection.follow_refusal(reason):
             self._queues.queue_again([call])
         else:
             self._retry_later(call, reason.retry_after / 1_000_000)
-
-    def _follow_refusal(self, reason: Refusal) -> bool:
-        """Move to the leader that a rejection names. Return False if the engine stays with the current node."""
-        self._connection.record_refusal()
-        if reason.leader is None or reason.leader == self._connection.address or not self._follows_hints:
-            return False
-        if self._connection.avoids(reason.leader):
-            return False
-        self._connection.move_to(reason.leader)
-        return True
 
     def _retry_later(self, call: PendingCall, delay: float) -> None:
         """Queue the call again after `delay` seconds or, if that is 0, with exponential backoff."""
@@ -950,9 +913,8 @@ class Engine:
                 self._resolve(call, refusal(Kind.FAILED, reason))
 
     def on_link_lost(self) -> None:
-        self._timed_read = None
         if self.witnessed_reads is not None:
-            self.witnessed_reads.record_offer(b"")
+            self.witnessed_reads.on_link_lost()
         self._resend(self._in_flight.clear())
         self.on_disconnect()
 
@@ -963,7 +925,7 @@ class Engine:
             if call.state is CallState.DONE:
                 continue
             if not self._can_resend(call):
-                self._resolve(call, pending_calls.link_lost(self._connection.disconnected_reason))
+                self._resolve(call, pending_calls.link_lost(self.connection.disconnected_reason))
                 continue
             # The command may have reached the node, so it can no longer be reported as failed.
             call.uncertain = call.level is COMMAND and call.sequence > 0
@@ -1001,7 +963,7 @@ class Engine:
                 self._resolve(call, pending_calls.client_closed(call))
         close_call = self._sessions.close(self.time + timeout)
         # An engine that has a session and has never had a link has just inherited the session.
-        if close_call is None or self.is_split or (self.address and not self._connection.connected):
+        if close_call is None or self.is_split or (self.address and not self.connection.connected):
             return None
         close_call.answer = self._loop.create_future()
         self._expiry.watch(close_call.deadline)
@@ -1012,204 +974,7 @@ class Engine:
     def finish(self) -> bool:
         """Make `run` close the link and return, after `close`. Return False if the caller must cancel `run` instead."""
         self._expiry.stop()
-        return self._connection.finish()
-
-
-class FrameBuilder:
-    """Builds frames from queued calls, assigns sequence numbers to commands, and records the calls as in flight.
-
-    Invariants: the calls in flight never exceed `window_calls`, or `window_bytes` by more than one body; a command
-    gets its sequence number when it is first sent, and keeps the number while its session lasts.
-    """
-
-    __slots__ = (
-        "_hold_if_late",
-        "_in_flight",
-        "_limits",
-        "_name_witnesses",
-        "_queues",
-        "_resolve",
-        "_sessions",
-        "client",
-        "cluster_id",
-        "group",
-        "held",
-        "routing",
-    )
-
-    def __init__(
-        self,
-        options: EngineOptions,
-        queues: CallQueues,
-        in_flight: CallsInFlight,
-        sessions: SessionKeeper,
-        resolve: Callable[[PendingCall, Result], None],
-        hold_if_late: Callable[[PendingCall], bool],
-        name_witnesses: Callable[[Sequence[PendingCall]], bytes],
-    ) -> None:
-        self._name_witnesses = name_witnesses
-        self._limits = options.limits
-        self._hold_if_late = hold_if_late
-        self._queues = queues
-        self._in_flight = in_flight
-        self._sessions = sessions
-        self._resolve = resolve
-        self.group = options.group
-        self.routing = options.routing
-        self.cluster_id = options.cluster_id
-        """The only cluster that may respond, or 0 until the first response."""
-        self.client = 0
-        """The value of `ClientFrame.client`."""
-        self.held: list[PendingCall] = []
-        """Rejected commands of an ordered session. No session command is sent until these are queued again."""
-
-    def next_frame(self, reflected: Index, *, ping: bool) -> bytes | None:
-        """Return the next frame, or None if there is nothing to send and `ping` is false.
-
-        `reflected` is the highest index that the client has seen, and becomes the bound of `OWN_WRITES` queries.
-        """
-        queues, in_flight, sessions, limits = self._queues, self._in_flight, self._sessions, self._limits
-        may_send = sessions.family is None or sessions.may_send()
-        # Open the session lazily, so that a client that only reads never writes to the log.
-        if sessions.current is None and sessions.opening is None and queues.has_unsent_command():
-            sessions.open()
-        # The frame's budget in calls and in bytes: what the flow control window has left.
-        room = limits.window_calls - len(in_flight.calls)
-        size = min(limits.frame_bytes, limits.window_bytes - in_flight.bytes)
-        commands: list[PendingCall] = []
-        queries: list[PendingCall] = []
-        # Plain calls go first, because they include the command that opens the session.
-        if queues.plain:
-            size = self._pick_plain(commands, queries, room, size)
-        rows = [
-            (
-                call.client_id,
-                call.sequence,
-                call.key_call_hash,
-                call.machine,
-                call.version,
-                call.body,
-                *call.sender_fields,
-            )
-            for call in commands
-        ]
-        if may_send and not self.held:
-            self._pick_commands(commands, rows, room - len(commands) - len(queries), size)
-        first_call = in_flight.next_number
-        cancelled = in_flight.pop_cancelled() if in_flight.cancelled else ()
-        if commands or queries:
-            in_flight.add((commands, queries))
-        elif not (ping or cancelled):
-            return None
-        return encode_client_frame(
-            ClientFrame(
-                group=self.group,
-                routing=self.routing,
-                cluster_id=self.cluster_id,
-                first_call=first_call,
-                commands=encode_rows(rows),
-                queries=encode_rows([_query(call, reflected) for call in queries]),
-                witnesses=self._name_witnesses(queries) if queries else b"",
-                signatures=declare({*map(_method, commands), *map(_method, queries)}),
-                cancelled=cancelled,
-                client=self.client,
-                session=self._sessions.family_session,
-            )
-        )
-
-    def single_frame(
-        self, call: PendingCall, routing: Routing, call_number: int, reflected: Index, witnesses: bytes
-    ) -> bytes | None:
-        """Return a frame for one call that bypasses the queues, or None if the session cannot number the call now."""
-        commands = queries = b""
-        if call.level is COMMAND:
-            if (session := self._sessions.current) is None or not self._queues.in_session(call):
-                return None
-            if self._sessions.family is not None and not self._sessions.has_leases():
-                return None
-            answered_below = session.answered_below
-            if session.next_number - answered_below >= self._limits.spread:
-                return None
-            session.assign_number(call)
-            self._sessions.renewal.used = True
-            commands = encode_rows(
-                [(session.id, call.sequence, answered_below, call.machine, call.version, call.body)]
-            )
-        else:
-            queries = encode_rows([_query(call, reflected)])
-        return encode_client_frame(
-            ClientFrame(
-                group=self.group,
-                routing=routing,
-                cluster_id=self.cluster_id,
-                first_call=call_number,
-                commands=commands,
-                queries=queries,
-                witnesses=witnesses,
-                signatures=declare((call.method,)),
-                client=self.client,
-                session=self._sessions.family_session,
-            )
-        )
-
-    def _pick_plain(
-        self, commands: list[PendingCall], queries: list[PendingCall], room: int, size: int
-    ) -> int:
-        """Move up to `room` calls from the plain queue into the frame. Return the unused bytes of `size`."""
-        queue = self._queues.plain
-        while queue and room > 0 and size > 0:
-            call = queue.popleft()
-            if call.state is not _QUEUED:
-                self._queues.finished -= 1
-                continue
-            if call.send_by and self._hold_if_late(call):
-                continue
-            (commands if call.level is COMMAND else queries).append(call)
-            room -= 1
-            size -= call.size
-        return size
-
-    def _pick_commands(
-        self,
-        picked: list[PendingCall],
-        rows: list[tuple[object, ...]],
-        room: int,
-        size: int,
-    ) -> None:
-        """Move up to `room` session commands into the frame, and number those that are new to the session."""
-        session, queue = self._sessions.current, self._queues.commands
-        if session is None or not queue:
-            return
-        session_id, answered_below = session.id, session.answered_below
-        free_sequences = self._limits.spread - (session.next_number - answered_below)
-        self._sessions.renewal.used = True
-        while queue and room > 0 and size > 0:
-            call = queue[0]
-            if call.state is not _QUEUED:
-                queue.popleft()
-                self._queues.finished -= 1
-                continue
-            if call.send_by and self._hold_if_late(call):
-                queue.popleft()
-                continue
-            # A retry keeps its sequence number, so that the session table can deduplicate it. Other commands need
-            # one.
-            if call.client_id != session_id:
-                if call.uncertain:  # it may have been applied in an expired session, so it cannot be resent
-                    self._resolve(call, EXPIRED)
-                    continue
-                if free_sequences <= 0:
-                    # A retry further back may hold the oldest number. It must overtake, or no number is ever freed.
-                    if self._queues.move_numbered_to_front(session_id):
-                        continue
-                    break
-                free_sequences -= 1
-                session.assign_number(call)
-            queue.popleft()
-            picked.append(call)
-            rows.append((session_id, call.sequence, answered_below, call.machine, call.version, call.body))
-            room -= 1
-            size -= call.size
+        return self.connection.finish()
 
 
 class _HighWaterMark:
@@ -1230,13 +995,6 @@ class _HighWaterMark:
         if value > max(earlier := self._values.copy()):
             self._values.add(value)
             self._values -= earlier
-
-
-def _query(call: PendingCall, reflected: Index) -> Query:
-    level = call.level
-    assert level is not None, "a command among the queries"
-    bound = reflected if level.bound is None else level.bound
-    return Query(level.promise, call.machine, call.version, call.body, bound)
 
 
 def _turn_into_probe(call: PendingCall) -> None:

@@ -169,7 +169,7 @@ class OrderedEngine(Engine):
             call.last_refusal = reason
             call.state = CallState.DELAYED
             self._frames.held.append(call)
-            if not self._follow_refusal(reason):
+            if not self.connection.follow_refusal(reason):
                 self._backoff = max(self._backoff, reason.retry_after / 1_000_000)
 
     def receive(self, frame: bytes) -> None:
@@ -183,7 +183,7 @@ class OrderedEngine(Engine):
     def _release_later(self) -> None:
         """Schedule resending the held commands, with backoff, once no calls are in flight."""
         if self._frames.held and not self._in_flight.calls and self._release_timer is None:
-            pause = 0.0 if self._connection.draining else self._backoff * (0.75 + self._random.random() / 2)
+            pause = 0.0 if self.connection.draining else self._backoff * (0.75 + self._random.random() / 2)
             self._backoff = min(self._backoff * 2, _MAX_BACKOFF)
             self._release_timer = self._loop.call_later(pause, self._release)
 
@@ -201,4 +201,4 @@ class OrderedEngine(Engine):
         self._queues.commands.extend(
             sorted([*to_resend, *queued], key=lambda call: call.sequence or _NEVER_SENT)
         )
-        self._connection.wake()
+        self.connection.wake()

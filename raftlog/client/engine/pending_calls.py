@@ -3,11 +3,10 @@
 import asyncio
 from collections.abc import Callable, Sequence
 from enum import Enum
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
-from raftlog.client.engine.witnessed_reads import ProbeRound
 from raftlog.machine.call_errors import DEADLINE_PASSED, SESSION_LOST
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
@@ -32,6 +31,14 @@ class CallState(Enum):
 
 
 _DONE = CallState.DONE
+
+
+class Round(Protocol):
+    """The confirmation that the results of some queries wait for (`witnessed_reads.ProbeRound`)."""
+
+    is_confirmed: bool | None
+
+    def call_at_end(self, callback: Callable[[], None]) -> None: ...
 
 
 class PendingCall(msgspec.Struct, eq=False, weakref=False):
@@ -74,7 +81,7 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The hash of a command with an idempotency key. Its `client_id` and `sequence` are the hash of the key."""
     sender_fields: tuple[object, ...] = ()
     """The further fields of an `AuthenticatedCommand`, which only a client inside a node sends."""
-    round: ProbeRound | None = None
+    round: Round | None = None
     """The probes that must confirm the result of a query's latest attempt, if that attempt has named witnesses."""
     original: tuple[bytes, Call] | None = None
     """The caller's `body` and `method`, while the call is rewritten for nodes with another class."""

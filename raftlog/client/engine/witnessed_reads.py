@@ -2,24 +2,38 @@
 
 An engine begins with ordinary reads, whose responses carry the leader's offer. After a few of them, the engine chooses
 witnesses that respond faster than those reads did. Each later frame with linearizable queries starts a `ProbeRound`,
-which withholds the frame's query results until all witnesses have confirmed. After any doubt, the queries are sent
-again as ordinary reads, and the engine chooses again after a backoff.
+which withholds the frame's query results until all witnesses have confirmed. If a witness is late or gone, the
+leader confirms the results instead, with an empty ordinary read. Only the results of a deposed leader are discarded.
+
+While results wait for a witness, a few reads are ordinary again, and so keep the time to beat up to date. Witnesses
+that are often slower are dropped, and the engine chooses again after a backoff.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
 from random import Random
 from typing import NamedTuple, Protocol
 
+from raftlog.client.engine.connection import Connection
+from raftlog.client.engine.pending_calls import CallState, PendingCall
 from raftlog.client.probes import IDLE_SECONDS, BlockingProbes, ProbeStream, ProbeStreams
 from raftlog.core.ids import ClusterId, GroupId, NodeId
 from raftlog.core.quorum import Majority
 from raftlog.core.witnesses import Confirmation, Witnesses
+from raftlog.machine.result import Kind, Result
 from raftlog.transport.backoff import Backoff
-from raftlog.transport.client.frames import LeaderReport, decode_witnesses, encode_witnesses
+from raftlog.transport.client.consistency import LevelKind
+from raftlog.transport.client.frames import (
+    LeaderReport,
+    NodeFrame,
+    ReplyRun,
+    decode_witnesses,
+    encode_witnesses,
+    result_in,
+)
 from raftlog.util.event_loop import Wakeup, call_soon_if_open, future_of_callback
 
 READS_BEFORE_WITNESSES = 8
@@ -28,9 +42,20 @@ _MIN_READING_SECONDS = 0.2
 """How long a client reads before its first choice. A shorter program would not earn back the cost of connecting."""
 _TRIAL_PROBES = 8
 """The max probes that test a candidate. The first few may precede the move to a direct connection."""
-_MIN_GRACE_SECONDS = 0.02
-_MAX_SLOW_ROUNDS = 32
-"""Witnesses are dropped once they were slower than an ordinary read this many times more often than faster."""
+_MIN_GRACE_SECONDS = 0.005
+_NEGLIGIBLE_WAIT = 0.1
+"""The share of a read's time for which its result may wait for a witness. No ordinary read could be much faster."""
+_LATE_FACTOR, _JITTER_SECONDS = 1.15, 0.0005
+"""A round is late if it exceeds the time of an ordinary read by this factor, and also by this time."""
+_LATE_PENALTY = 16
+"""What a late round adds to `Choice.penalty`. A fast round takes 1 off, so fewer than 6 % of the rounds may be late."""
+_MAX_PENALTY = 3 * _LATE_PENALTY
+_SAMPLE_ROUNDS, _SAMPLE_SECONDS = 4, 0.5
+"""After this many rounds whose results have waited, and at most this often, the next read is an ordinary read."""
+_RECENT_SAMPLES = 3
+BUSY_PAUSE = 0.1
+"""The seconds after which a leader is asked again if a long call has kept it from confirming."""
+_MAX_BUSY_SECONDS = 30.0
 _PROVEN_ROUNDS = 100
 """The number of fast rounds that outweigh the cost of one fallback, and so reset the backoff."""
 _SPARE_CANDIDATES = 2
@@ -38,17 +63,13 @@ _SPARE_CANDIDATES = 2
 
 
 class Reader(Protocol):
-    """The engine's methods that `WitnessedReads` uses to find witnesses, and to report a later term."""
+    """The engine whose reads are witnessed."""
 
     @property
     def group(self) -> GroupId: ...
 
     @property
     def cluster_id(self) -> ClusterId: ...
-
-    def other_addresses(self) -> Sequence[str]: ...
-
-    def suspect_leader(self) -> None: ...
 
 
 class _Witness(NamedTuple):
@@ -67,22 +88,39 @@ class Choice:
     """The value of `ClientFrame.witnesses`."""
     witnesses: Sequence[_Witness]
     ordinary_seconds: float
-    """The median time of the ordinary reads before the choice."""
+    """The median time of the last ordinary reads."""
     grace_seconds: float
-    """How long a result waits for a witness."""
+    """How long a result waits for a witness, before the leader is asked as well."""
+    sampled_at: float
     fast_rounds: int = 0
-    slow_surplus: int = 0
+    waited_rounds: int = 0
+    """The rounds since `sampled_at` whose results have waited for a witness."""
+    penalty: int = 0
+
+    def is_confirmed_by(
+        self, response: NodeFrame, result: Result | None, asked_seconds: float
+    ) -> bool | None:
+        """Return whether the result of an empty read, on the link of a witnessed read, confirms that earlier read.
+
+        Return None if the leader should be asked again, because a long call has made it reject all reads.
+        """
+        if result is None or response.term != self.witnesses[0].confirmation.term:
+            return False
+        is_busy = response.held_up_by and not response.leader and asked_seconds < _MAX_BUSY_SECONDS
+        return result.kind is Kind.OK or (None if is_busy else False)
 
 
 class WitnessedReads:
     """Chooses one engine's witnesses, and evaluates their reports.
 
     Invariant: a round is confirmed only if each node that its frame has named to the leader confirms that leader and
-    term, in this cluster and group, and in response to the round's own probe. All other rules only affect speed.
+    term, in this cluster and group, and in response to the round's own probe; or if a later ordinary read on the same
+    link succeeds in that term. All other rules only affect speed.
     """
 
-    def __init__(self, reader: Reader, streams: ProbeStreams, random: Random) -> None:
+    def __init__(self, reader: Reader, connection: Connection, streams: ProbeStreams, random: Random) -> None:
         self._reader = reader
+        self._connection = connection
         self._streams = streams
         self._random = random
         self.loop = asyncio.get_running_loop()
@@ -92,6 +130,14 @@ class WitnessedReads:
         self._reading_since = self._read_at = self._choose_after = float("-inf")
         self._backoff = Backoff(2 * IDLE_SECONDS)
         self._is_due = Wakeup()
+        self._dropped: Collection[str] = ()
+        """The addresses of the last choice, which are tried last."""
+        self._timed_read: tuple[PendingCall, float] | None = None
+        """An ordinary read in flight, and when it was sent."""
+        self.unconfirmed: list[ProbeRound] = []
+        """The rounds for which the engine must ask the leader."""
+        self._asked: dict[int, list[ProbeRound]] = {}
+        """The rounds that wait for the leader, by the number of the empty read."""
 
     # The following methods are thread-safe.
 
@@ -104,6 +150,10 @@ class WitnessedReads:
         self._read_at = now
         self.record_offer(offer)
         self._ordinary_times.append(seconds)
+        if (choice := self.choice) is not None:
+            choice.ordinary_seconds = _median(
+                list(self._ordinary_times.copy())[-_RECENT_SAMPLES:] or [seconds]
+            )
         has_enough = len(self._ordinary_times) == READS_BEFORE_WITNESSES
         due_at = max(self._choose_after, self._reading_since + _MIN_READING_SECONDS)
         if has_enough and self.choice is None and now >= due_at:
@@ -125,6 +175,10 @@ class WitnessedReads:
                 self.drop(choice)
                 return None
             witness.stream.keep_until = now + IDLE_SECONDS
+        self._read_at = now
+        if choice.waited_rounds >= _SAMPLE_ROUNDS and now >= choice.sampled_at + _SAMPLE_SECONDS:
+            choice.waited_rounds, choice.sampled_at = 0, now
+            return None
         return choice
 
     def confirms(self, choice: Choice, witness: _Witness, report: LeaderReport | None) -> bool:
@@ -134,16 +188,30 @@ class WitnessedReads:
         elif report.cluster_id == self._reader.cluster_id:
             if report.confirmation == witness.confirmation:
                 return True
-            if report.term > witness.confirmation.term and choice is self.choice:
-                call_soon_if_open(self.loop, self._reader.suspect_leader)
+            if _has_later_term(report, witness) and choice is self.choice:
+                call_soon_if_open(self.loop, self._connection.suspect_leader)
         self.drop(choice)
         return False
 
-    def record_round(self, choice: Choice, *, is_slow: bool) -> None:
-        """Count a confirmed round, and drop a choice that is mostly slower than ordinary reads."""
-        choice.fast_rounds += not is_slow
-        choice.slow_surplus = max(choice.slow_surplus + (1 if is_slow else -1), 0)
-        if choice.slow_surplus >= _MAX_SLOW_ROUNDS:
+    def record_round(self, choice: Choice, seconds: float, waited: float) -> None:
+        """Count a round whose result has `waited` for its witnesses, and drop a choice that is often too slow."""
+        ordinary, penalty = choice.ordinary_seconds, -1
+        if waited > _NEGLIGIBLE_WAIT * seconds:
+            choice.waited_rounds += 1
+            if seconds > max(_LATE_FACTOR * ordinary, ordinary + _JITTER_SECONDS):
+                penalty = _LATE_PENALTY
+            elif seconds > ordinary:
+                penalty = 1
+        choice.fast_rounds += penalty < 0
+        self._penalize(choice, penalty)
+
+    def record_missed_round(self, choice: Choice) -> None:
+        """Count a round that the leader had to confirm."""
+        self._penalize(choice, 2 * _LATE_PENALTY)
+
+    def _penalize(self, choice: Choice, penalty: int) -> None:
+        choice.penalty = max(choice.penalty + penalty, 0)
+        if choice.penalty >= _MAX_PENALTY:
             self.drop(choice)
 
     def drop(self, choice: Choice) -> None:
@@ -152,6 +220,7 @@ class WitnessedReads:
                 self._backoff.reset()
             self.choice, self._choose_after = None, self.loop.time() + self._backoff.next()
             self._ordinary_times.clear()
+            self._dropped = [witness.stream.address for witness in choice.witnesses]
 
     def begin_blocking_round(self) -> "BlockingRound | None":
         """Probe the witnesses from a caller's thread. Return None if the read must be an ordinary read."""
@@ -167,6 +236,46 @@ class WitnessedReads:
 
     # The following methods run on the event loop.
 
+    def name_witnesses(self, queries: Sequence[PendingCall]) -> bytes:
+        """Start the probes for the queries of a new frame, and return the value of `ClientFrame.witnesses`."""
+        kind = LevelKind.LINEARIZABLE
+        if not (reads := [call for call in queries if call.level is not None and call.level.promise == kind]):
+            return b""
+        round_ = self.begin_round()
+        for call in reads:
+            call.round = round_
+        if round_ is not None:
+            return round_.choice.encoded
+        # A long poll must not keep other reads from being timed.
+        if self._timed_read is None or self.loop.time() - self._timed_read[1] > _SAMPLE_SECONDS * 2:
+            self._timed_read = reads[0], self.loop.time()
+        return b""
+
+    def ask_leader(self, round_: "ProbeRound") -> None:
+        self.unconfirmed.append(round_)
+        self._connection.wake()
+
+    def on_leader_asked(self, call_number: int) -> None:
+        """Note the number of the empty read that is being sent for the `unconfirmed` rounds."""
+        self._asked[call_number], self.unconfirmed = self.unconfirmed, []
+
+    def on_response(self, response: NodeFrame, runs: Sequence[ReplyRun]) -> None:
+        """Take the offer and the confirmations from a frame whose results the engine has handled."""
+        if response.offer:
+            self.record_offer(response.offer)
+        if self._timed_read is not None and self._timed_read[0].state is not CallState.SENT:
+            (call, sent_at), self._timed_read = self._timed_read, None
+            if response.offer and call.state is CallState.DONE:
+                self.record_ordinary_read(response.offer, self.loop.time() - sent_at)
+        for number in list(self._asked) if self._asked else ():
+            if (result := result_in(runs, number)) is not None:
+                for round_ in self._asked.pop(number):
+                    round_.on_leader_response(response, result)
+
+    def on_link_lost(self) -> None:
+        self._timed_read, self.unconfirmed, self._asked = None, [], {}
+        self.record_offer(b"")
+
     def begin_round(self) -> "ProbeRound | None":
         """Probe the witnesses for the frame that is being built. Return None if its reads must be ordinary reads."""
         if (choice := self.usable_choice(now := self.loop.time())) is None:
@@ -181,8 +290,8 @@ class WitnessedReads:
         while True:
             await self._is_due.wait()
             self._is_due.clear()
-            offer, times = self._offer, sorted(self._ordinary_times.copy())
-            choice = await self._choose(offer, times[len(times) // 2]) if times else None
+            offer, times = self._offer, self._ordinary_times.copy()
+            choice = await self._choose(offer, _median(times)) if times else None
             if offer == self._offer:
                 self.choice = choice
                 self._choose_after = self.loop.time() + (0.0 if choice else self._backoff.next())
@@ -193,10 +302,12 @@ class WitnessedReads:
             return None
         needed = Majority((offer.leader, *offer.nodes)).size - 1
         # Spread the clients over the followers, but prefer streams that are open already.
-        addresses = list(self._reader.other_addresses())
+        addresses = list(self._connection.other_addresses())
         candidates = addresses[: len(offer.nodes)]
         self._random.shuffle(candidates)
-        candidates.sort(key=self._streams.is_responsive, reverse=True)
+        candidates.sort(
+            key=lambda address: (address in self._dropped, not self._streams.is_responsive(address))
+        )
         chosen: dict[NodeId, _Witness] = {}
         for address in candidates + addresses[len(offer.nodes) :][:_SPARE_CANDIDATES]:
             witness = await self._test(self._streams.stream_to(address), offer, ordinary_seconds)
@@ -208,8 +319,8 @@ class WitnessedReads:
             witness.stream.keep_until = self.loop.time() + IDLE_SECONDS
             if len(chosen) == needed:
                 named = encode_witnesses(Witnesses(offer.term, offer.leader, tuple(chosen)))
-                grace = _MIN_GRACE_SECONDS + 2 * max(each.seconds for each in chosen.values())
-                return Choice(named, tuple(chosen.values()), ordinary_seconds, grace)
+                grace = _MIN_GRACE_SECONDS + max(each.seconds for each in chosen.values())
+                return Choice(named, tuple(chosen.values()), ordinary_seconds, grace, self.loop.time())
         return None
 
     async def _test(self, stream: ProbeStream, offer: Witnesses, max_seconds: float) -> _Witness | None:
@@ -232,37 +343,65 @@ class WitnessedReads:
 class ProbeRound:
     """The probes for the queries of one frame."""
 
-    __slots__ = ("_began", "_missing", "_reads", "_timer", "_waiting", "choice", "is_confirmed")
+    __slots__ = (
+        "_began", "_has_asked", "_missing", "_needs_leader", "_reads", "_result_at", "_timer", "_waiting", "choice",
+        "is_confirmed",
+    )  # fmt: skip
 
     def __init__(self, reads: WitnessedReads, choice: Choice, began: float) -> None:
         self._reads = reads
         self.choice = choice
-        self._began = began
+        self._began = self._result_at = began
         self._missing = list(choice.witnesses)
+        """The witnesses that have not confirmed."""
+        self._needs_leader = self._has_asked = False
         self._waiting: list[Callable[[], None]] = []
         self._timer: asyncio.TimerHandle | None = None
         self.is_confirmed: bool | None = None
         """None until the round has ended."""
 
     def call_at_end(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when the round ends, and end the round after its grace time at the latest."""
+        """Call `callback` when the round ends. If that takes longer than the grace time, ask the leader too."""
         self._waiting.append(callback)
         if self._timer is None:
-            self._timer = self._reads.loop.call_later(self.choice.grace_seconds, self._on_timeout)
+            self._result_at = self._reads.loop.time()
+            grace = 0.0 if self._needs_leader else self.choice.grace_seconds
+            self._timer = self._reads.loop.call_later(grace, self._ask_leader)
 
     def on_report(self, witness: _Witness, report: LeaderReport | None) -> None:
         if self.is_confirmed is not None:
             return
-        self._missing.remove(witness)
-        if not self._reads.confirms(self.choice, witness, report):
+        if self._reads.confirms(self.choice, witness, report):
+            self._missing.remove(witness)
+            if not self._missing:
+                now = self._reads.loop.time()
+                self._reads.record_round(
+                    self.choice, now - self._began, now - self._result_at if self._waiting else 0
+                )
+                self._end(is_confirmed=True)
+        elif _has_later_term(report, witness):
             self._end(is_confirmed=False)
-        elif not self._missing:
-            seconds = self._reads.loop.time() - self._began if self._waiting else 0.0
-            self._reads.record_round(self.choice, is_slow=seconds > self.choice.ordinary_seconds)
-            self._end(is_confirmed=True)
+        else:
+            self._needs_leader = True
+            if self._waiting:
+                self._ask_leader()
 
-    def _on_timeout(self) -> None:
-        self.on_report(self._missing[0], None)
+    def on_leader_response(self, response: NodeFrame, result: Result) -> None:
+        if self.is_confirmed is not None:
+            return
+        loop = self._reads.loop
+        if (
+            is_confirmed := self.choice.is_confirmed_by(response, result, loop.time() - self._result_at)
+        ) is None:
+            self._has_asked, self._timer = False, loop.call_later(BUSY_PAUSE, self._ask_leader)
+        else:
+            self._reads.record_missed_round(self.choice)
+            self._end(is_confirmed=is_confirmed)
+
+    def _ask_leader(self) -> None:
+        if not self._has_asked and self.is_confirmed is None:
+            self._has_asked = True
+            self._reads.ask_leader(self)
 
     def _end(self, *, is_confirmed: bool) -> None:
         self.is_confirmed = is_confirmed
@@ -281,15 +420,35 @@ class BlockingRound(NamedTuple):
     links: Sequence[BlockingProbes]
     began: float
 
-    def wait(self) -> bool:
-        """Wait for the reports, and return whether they confirm the read."""
+    def wait(self) -> bool | None:
+        """Wait for the reports. Return whether they confirm the read, or None if the leader must be asked."""
         reads, choice = self.reads, self.choice
-        reports = [link.receive(choice.grace_seconds) for link in self.links]
-        if not all(map(partial(reads.confirms, choice), choice.witnesses, reports)):
-            return False
-        reads.record_round(choice, is_slow=reads.loop.time() - self.began > choice.ordinary_seconds)
+        until = self.began + choice.grace_seconds + max(witness.seconds for witness in choice.witnesses)
+        reports = [link.receive(max(until - reads.loop.time(), 0.0)) for link in self.links]
+        pairs = [
+            (witness, report) for witness, report in zip(choice.witnesses, reports, strict=True) if report
+        ]
+        if not all([reads.confirms(choice, *pair) for pair in pairs]):  # noqa: C419 - each report counts
+            return False if any(_has_later_term(report, witness) for witness, report in pairs) else None
+        if len(pairs) < len(reports):
+            reads.record_missed_round(choice)
+            return None
         return True
+
+    def record(self, confirmed_at: float) -> None:
+        """Count a confirmed round once its response is read. A response that was there at once has been waiting."""
+        seconds = confirmed_at - self.began
+        has_waited = self.reads.loop.time() - confirmed_at < _NEGLIGIBLE_WAIT * seconds
+        self.reads.record_round(self.choice, seconds, seconds if has_waited else 0.0)
 
     def cancel(self) -> None:
         for link in self.links:
             link.receive(0.0)
+
+
+def _has_later_term(report: LeaderReport | None, witness: _Witness) -> bool:
+    return report is not None and report.term > witness.confirmation.term
+
+
+def _median(times: Collection[float]) -> float:
+    return sorted(times)[len(times) // 2]

@@ -42,6 +42,9 @@ The argument needs no clock, and depends on the following:
 - A node that has lost entries, is removed, or is a new replica below its floor confirms nothing.
 - Transfers and lost connections only shorten promises, on which nothing here depends.
 - A split's children start after the parent has committed its seal. The index then covers the seal, which rejects reads.
+
+An ordinary read that begins later, and that the same node answers in term T, can replace the witnesses: its heartbeat
+round shows just as well that a quorum was still in term T after the call began.
 """
 
 from collections import deque

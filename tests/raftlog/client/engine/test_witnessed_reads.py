@@ -13,9 +13,11 @@ from unittest.mock import Mock, PropertyMock, patch
 import pytest
 from msgspec.structs import replace
 
-from raftlog import CallFailed, Client, Level
+from raftlog import CallFailed, CallUnknown, Client, Level
+from raftlog.client import ClientLimits
 from raftlog.client.engine.witnessed_reads import READS_BEFORE_WITNESSES, WitnessedReads
 from raftlog.client.probes import IDLE_SECONDS, ProbeStream
+from raftlog.machine.result import Kind, refusal
 from raftlog.node.client_requests import ClientRequests
 from raftlog.node.replica import Replica
 from raftlog.testing.client_link import SimDialer
@@ -104,12 +106,68 @@ async def test_a_short_program_opens_no_stream(world):
 
 
 @cluster_test(**OPTIONS)
-async def test_a_silent_witness_delays_one_read(world):
+async def test_a_silent_witness_delays_two_reads_and_repeats_no_query(world):
     async with reader_of(world) as client:
         (witness,) = probed_hosts(world, client)
         world.network.isolate("reader", [witness.name])
-        first, *later = await many_trips(world, client, 200)
-        assert (first, max(later), later[-1]) == (6, 2, 1)
+        with patch.object(KeyValue, "query", autospec=True, side_effect=KeyValue.query) as query:
+            first, second, *later = await many_trips(world, client, 200)
+        assert (first, second, max(later), later[-1], query.call_count) == (4, 4, 2, 1, 200)
+
+
+@cluster_test(**OPTIONS)
+async def test_a_leader_that_a_long_call_blocks_is_asked_again(world):
+    async with reader_of(world) as client:
+        world.network.isolate("reader", [host.name for host in followers_of(world)])
+        node = node_of(leader_of(world))
+        busy = replace(node.status_frame(0), held_up_by="a query is still running")
+        with patch.object(KeyValue, "query", autospec=True, side_effect=KeyValue.query) as query:
+            with (
+                patch.object(node, "status_frame", return_value=busy),
+                patch.object(node, "read", lambda group, level, done: done(refusal(Kind.FAILED, "busy"))),
+            ):
+                reading = asyncio.create_task(client.call(KeyValue.get, "key"))
+                await asyncio.sleep(1)
+                assert not reading.done()
+            assert ((await reading).value, query.call_count) == (b"old", 1)
+
+
+@cluster_test(**OPTIONS)
+async def test_the_leader_confirms_although_withheld_reads_fill_the_window(world):
+    async with reader_of(world, limits=ClientLimits(window_calls=4)) as client:
+        world.network.isolate("reader", [host.name for host in followers_of(world)])
+        assert max(await asyncio.gather(*(trips(world, client) for _ in range(4)))) == 4
+
+
+@cluster_test(**OPTIONS)
+async def test_a_distant_witness_is_dropped_once_ordinary_reads_are_faster(world):
+    near, far = followers_of(world)
+    for origin in ("reader", leader_of(world).name):
+        world.network.slow(origin, far.name, 200_000)
+    await near.stop()
+    async with reader_of(world) as client:
+        assert probed_hosts(world, client) == [far]
+        await near.start()
+        await asyncio.sleep(2)
+        assert max((await many_trips(world, client))[20:]) <= 2
+
+
+@pytest.mark.parametrize("is_linked", [True, False])
+@cluster_test(**OPTIONS)
+async def test_a_deposed_leader_cannot_confirm_in_place_of_a_silent_witness(world, is_linked):
+    async with reader_of(world) as client:
+        old = leader_of(world)
+        async with client_of(world, "writer", [await depose_unnoticed(world)]) as writer:
+            await writer.call(KeyValue.put, "key", b"new")
+        world.network.isolate("reader", [host.name for host in world.hosts if host is not old])
+        world.network.slow(old.name, "reader", 0 if is_linked else 300_000)
+        reading = asyncio.create_task(client.call(KeyValue.get, "key"))
+        await asyncio.sleep(0.1)
+        # As a follower, the node then confirms the empty read through its new leader, in a later term.
+        for host in world.hosts:
+            world.network.restore(old.name, host.name)
+            world.network.restore(host.name, old.name)
+        assert (await reading).value == b"new"
 
 
 @cluster_test(**OPTIONS)
@@ -169,10 +227,10 @@ async def test_a_round_needs_the_exact_confirmation_of_each_witness(world):
             for position in order:
                 assert not round_.is_confirmed
                 ask.call_args_list[position].args[1](reports[position])
-            assert round_.is_confirmed is (reads.choice is choice) is (number == 0)
+            assert bool(round_.is_confirmed) is (reads.choice is choice) is (number == 0)
         links = [SimpleNamespace(receive=Mock(return_value=report)) for report in reports]
         with patch.object(ProbeStream, "ask_blocking", side_effect=[*links, links[0], None]):
-            assert begin(reads.begin_blocking_round).wait() is (number == 0)
+            assert bool(begin(reads.begin_blocking_round).wait()) is (number == 0)
             assert begin(reads.begin_blocking_round) is None
         assert [link.receive.call_count for link in links] == [2, 1], "only `receive` releases a link"
 
@@ -268,6 +326,21 @@ def test_a_writer_leaves_a_silent_leader_once_another_is_elected(seed):
                 assert await writing == 2
 
     run_cluster(scenario, seed=seed, **OPTIONS)
+
+
+@pytest.mark.parametrize("session", [True, False])
+@pytest.mark.parametrize("responds", [True, False])
+@cluster_test(**OPTIONS)
+async def test_a_writer_leaves_a_replaced_leader_that_has_not_stepped_down(world, responds, session):
+    async with client_of(world, "writer", [old := leader_of(world)], session=session) as client:
+        await client.call(KeyValue.increment, "n")
+        await depose_unnoticed(world)
+        if not responds:
+            world.network.isolate(old.name, ["writer"])
+        async with asyncio.timeout(1.4):
+            outcome = await client.outcome(KeyValue.increment, "n")
+            assert outcome.value == 2 if session else isinstance(outcome, CallUnknown)
+            assert await client.call(KeyValue.increment, "n") == 2 + session
 
 
 @cluster_test(**OPTIONS)
