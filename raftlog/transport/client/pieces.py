@@ -6,6 +6,9 @@ its large frames, and a node acknowledges the pieces that it receives.
 Every message stays valid protobuf, with two fields that all frames reserve. An empty field 15 at the start of a side's
 first frame says that this side accepts pieces. Later, field 15 holds a piece, and field 16 a frame's last piece. An
 empty piece is an acknowledgement.
+
+A piece costs as much as a call, so a side that is receiving data quickly says so, with an empty field 16 at the start
+of its next frame. For a moment, the other side then uses only pieces of the max size, and sends smaller frames whole.
 """
 
 import asyncio
@@ -23,7 +26,10 @@ MAX_WHOLE_BYTES: Final = 16 << 10
 """The size up to which a frame is not split."""
 _FIRST_PIECE_BYTES: Final = 8 << 10
 _MAX_PIECE_BYTES: Final = 128 << 10
-"""Pieces double up to this size, because each costs as much as a call."""
+"""Pieces double up to this size."""
+_FAST_BYTES: Final = 2 * _MAX_PIECE_BYTES
+_FAST_SECONDS: Final = 0.25
+"""A link is fast if it delivers `_FAST_BYTES` within this time, and counts as fast for as long again."""
 _PATIENCE_FACTOR: Final = 4
 """The multiple of the last piece's time that the next piece may take: twice the size, at half the speed."""
 _MAX_FRAME_BYTES: Final = TransportLimits().message_bytes
@@ -35,6 +41,7 @@ _HELLO_SECONDS: Final = 1.0
 
 _MORE, _LAST = b"\x7a", b"\x82\x01"
 _EMPTY: Final = _MORE + b"\x00"
+_FAST: Final = _LAST + b"\x00"
 _LENGTH_BYTES: Final = 3
 
 
@@ -61,24 +68,30 @@ class _End:
         self._size = 0
         self._is_transferring = False
         """Whether the last message was an acknowledgement, or a piece after which another follows."""
-        self._hello = _EMPTY
+        self._prefix = _EMPTY
         """What the next frame is prefixed with."""
+        self._counted_since, self._counted_bytes = float("-inf"), 0
+        self._fast_until = float("-inf")
+        """Until when the other end is known to receive quickly."""
         self._is_accepted: bool | None = None
         """Whether the other end accepts pieces; None until its first message."""
         self.progress = Progress()
 
     def _messages(self, frame: bytes) -> Iterator[bytes]:
         """Yield the messages that carry a frame."""
-        hello, self._hello = self._hello, b""
-        if not (self._is_accepted and MAX_WHOLE_BYTES < len(frame) <= _MAX_FRAME_BYTES):
-            yield hello + frame
+        prefix, self._prefix, now = self._prefix, b"", self._time()
+        if prefix == _FAST and now > self._counted_since + _FAST_SECONDS:
+            prefix = b""
+        size = _MAX_PIECE_BYTES if now < self._fast_until else _FIRST_PIECE_BYTES
+        if not (self._is_accepted and max(size, MAX_WHOLE_BYTES) < len(frame) <= _MAX_FRAME_BYTES):
+            yield prefix + frame
             return
-        content, start, size = memoryview(frame), 0, _FIRST_PIECE_BYTES
+        content, start = memoryview(frame), 0
         while piece := content[start : start + size]:
             start, size, length = start + size, min(2 * size, _MAX_PIECE_BYTES), len(piece)
             varint = bytes((length & 0x7F | 0x80, length >> 7 & 0x7F | 0x80, length >> 14))
-            yield b"".join((hello, _MORE if start < len(frame) else _LAST, varint, piece))
-            hello = b""
+            yield b"".join((prefix, _MORE if start < len(frame) else _LAST, varint, piece))
+            prefix = b""
 
     def _frame_in(self, message: bytes) -> bytes | None:
         """Return the frame that a message completes, if any. Raises BadFrame."""
@@ -86,6 +99,11 @@ class _End:
         if self._is_accepted is None:
             self._is_accepted = message.startswith(_EMPTY)
             message = message.removeprefix(_EMPTY)
+        if self._is_accepted:
+            if message.startswith(_FAST):
+                message, self._fast_until = message.removeprefix(_FAST), now + _FAST_SECONDS
+            if len(message) > _FIRST_PIECE_BYTES:
+                self._count(len(message), now)
         if not (self._is_accepted and message.startswith((_MORE, _LAST))):
             progress.at, progress.patience, self._is_transferring = now, 0.0, False
             return message
@@ -106,6 +124,15 @@ class _End:
         progress.patience, self._is_transferring = 0.0, False
         return frame
 
+    def _count(self, size: int, now: float) -> None:
+        if now > self._counted_since + _FAST_SECONDS:
+            self._counted_since, self._counted_bytes = now, 0  # nobody knows how long this message took
+        elif self._counted_bytes + size < _FAST_BYTES:
+            self._counted_bytes += size
+        else:
+            self._counted_since, self._counted_bytes = now, 0
+            self._prefix = self._prefix or _FAST
+
 
 class ClientEnd(_End):
     """A client's `Link` that sends and receives large frames in pieces, if the node can."""
@@ -118,7 +145,7 @@ class ClientEnd(_End):
         self._has_response = asyncio.Event()
 
     async def send(self, frame: bytes) -> None:
-        if len(frame) <= MAX_WHOLE_BYTES and not self._hello:
+        if len(frame) <= MAX_WHOLE_BYTES and not self._prefix:
             return await self._link.send(frame)
         if self._is_accepted is None and len(frame) > MAX_WHOLE_BYTES and self._purpose is Purpose.CALLS:
             # Only a response says whether the node accepts pieces, so ping it.
@@ -190,7 +217,7 @@ class NodeEnd(_End):
         try:
             if self._acknowledging is not None:
                 await self._acknowledging.wait()
-            if len(frame) <= MAX_WHOLE_BYTES and not self._hello:
+            if len(frame) <= MAX_WHOLE_BYTES and not self._prefix:
                 await self._link.send(frame)
             else:
                 for message in self._messages(frame):
@@ -202,7 +229,7 @@ class NodeEnd(_End):
         while (message := await self._link.receive()) is not None:
             frame = self._frame_in(message)
             if not self._is_accepted:
-                self._hello = b""
+                self._prefix = b""
             if frame is not None:
                 return frame
             # What the node is sending shows the client just as well that the link works.

@@ -62,3 +62,32 @@ def test_a_frame_that_never_ends_is_rejected(size):
             await node.receive()
 
     run(main())
+
+
+@pytest.mark.parametrize(
+    "pause, idle, is_whole", [(0.01, 0, True), (0.1, 0, False), (0.01, 1, False), (0.01, -1, False)]
+)
+def test_only_a_link_that_has_just_been_fast_carries_large_frames_whole(pause, idle, is_whole):
+    """A negative `idle` delays the node's response, and a positive `idle` the client's next frame."""
+    frame = encode_client_frame(ClientFrame(commands=bytes(60_000)))
+
+    async def main():
+        connection = MemoryConnection(100)
+        client, node = ClientEnd(connection.client), NodeEnd(connection.node)
+
+        async def exchange(request, delay=0):
+            await client.send(request)
+            assert await node.receive() == request
+            await asyncio.sleep(delay)
+            await node.send(b"")
+            assert await client.receive() == b""
+
+        await exchange(b"")
+        for _ in range(20):
+            await asyncio.sleep(pause)
+            await exchange(frame, max(-idle, 0))
+        await asyncio.sleep(max(idle, 0))
+        await client.send(frame)
+        assert (await connection.node.receive() == frame) == is_whole
+
+    run(main())
