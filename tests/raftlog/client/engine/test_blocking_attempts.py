@@ -31,8 +31,14 @@ PATIENT = ClientLimits(silence_timeout=60, dial_timeout=60, spread=4)
 
 
 def wait_for_link(client):
+    """Call until a blocking link has had a response. Before that, large calls use the engine's link."""
     (attempts,) = client._client._running_router().blocking_attempts.values()
-    wait_until(lambda: client.call(KeyValue.put, "warm", b"") and attempts._idle, interval=0.002)
+
+    def has_used_link():
+        client.call(KeyValue.put, "warm", b"")
+        return any(pooled.link.has_response for pooled in attempts._idle.copy())
+
+    wait_until(has_used_link, interval=0.002)
 
 
 async def run(server, scenario, limits=PATIENT, **options):
