@@ -2,6 +2,7 @@
 
 `SimThread` runs blocking code in a greenlet, so one seed decides how callers interleave. `UnreliableNodes` is a dialer
 whose blocking links are real `SocketLink`s over `SimSocket`s. The nodes use the real session table.
+`SimBlockingDialer` opens blocking links to the real nodes of a simulated cluster instead.
 """
 
 import asyncio
@@ -10,7 +11,7 @@ import math
 import select
 import sys
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -18,6 +19,7 @@ import greenlet
 
 from raftlog.machine.result import Kind, refusal
 from raftlog.machine.state_machine import SESSIONS
+from raftlog.testing.client_link import SimDialer
 from raftlog.transport.client import socket_link
 from raftlog.transport.client.frames import (
     NodeFrame,
@@ -105,6 +107,42 @@ class SimThread(greenlet.greenlet):
 def block_on(awaitable):
     """Block the calling `SimThread` until `awaitable` has a result."""
     return greenlet.getcurrent().wait(awaitable)
+
+
+class SimBlockingLink:
+    """A `BlockingLink` over a `SimLink`, for a `SimThread`."""
+
+    def __init__(self, link):
+        self._link = link
+        self.shut_down = link.drain
+
+    def send(self, frame):
+        with suppress(LinkBroken):  # `receive` reports a broken link
+            block_on(self._link.send(frame))
+
+    def receive(self, timeout):
+        return block_on(self._receive(timeout))
+
+    async def _receive(self, timeout):
+        try:
+            async with asyncio.timeout(math.ceil(timeout * 1_000) / 1_000):  # as `poll` rounds
+                await self._link.wait_readable()
+        except TimeoutError:
+            return None
+        if (frame := await self._link.receive()) is None:
+            raise LinkBroken("the link has ended")
+        return frame
+
+
+class SimBlockingDialer(SimDialer):
+    """A dialer on a simulated network that also opens blocking links."""
+
+    def reaches_directly(self, address):
+        return True
+
+    async def dial_blocking(self, address):
+        link = await self.dial(address)
+        return SimBlockingLink(link), link
 
 
 class SimStream:

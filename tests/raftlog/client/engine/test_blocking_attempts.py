@@ -2,16 +2,19 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, asynccontextmanager
+from random import Random
 from unittest.mock import patch
 
 import pytest
 
-from raftlog import BlockingClient, TlsFiles
+from raftlog import BlockingClient, Client, TlsFiles
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import initialise
 from raftlog.admin.certificates import Authority
 from raftlog.client import ClientLimits
+from raftlog.client.blocking import BlockingCalls
+from raftlog.client.engine.blocking_attempts import BlockingAttempts
 from raftlog.client.engine.engine import EXECUTED
 from raftlog.client.loop_thread import ClientThread
 from raftlog.machine.call_errors import CallFailed, CallUnknown
@@ -21,10 +24,11 @@ from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.client.socket_link import SocketLink
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
+from tests.raftlog.client.engine.test_witnessed_reads import OPTIONS, depose_unnoticed
+from tests.raftlog.client.unreliable_nodes import SimBlockingDialer, SimThread, block_on
+from tests.support.cluster import client_of, cluster_test, followers_of, leader_of, node_of
 from tests.support.polling import wait_until
 from tests.support.servers import HERE, add_machine, member, member_of_all
-
-pytestmark = [pytest.mark.real, pytest.mark.medium]
 
 PATIENT = ClientLimits(silence_timeout=60, dial_timeout=60, spread=4)
 """With this spread, a sequence number that is never released blocks the fourth command after it."""
@@ -78,11 +82,15 @@ def calls_stay_in_the_thread(client):
     assert client.reflected > before
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_a_call_does_not_use_the_event_loop(node):
     async with node as server:
         await run(server, calls_stay_in_the_thread)
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_mutual_tls_and_a_revoked_role(tmp_path):
     authority, access = Authority(tmp_path), tmp_path / "access.toml"
     authority.certify_node("n1", (), days=1)
@@ -104,6 +112,8 @@ async def test_mutual_tls_and_a_revoked_role(tmp_path):
         await run(server, scenario, tls=shop)
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_threads_share_one_session(node):
     def scenario(client):
         with ThreadPoolExecutor(8) as pool:
@@ -114,6 +124,8 @@ async def test_threads_share_one_session(node):
         await run(server, scenario)
 
 
+@pytest.mark.real
+@pytest.mark.medium
 @pytest.mark.parametrize("error", [LinkBroken("cut"), None], ids=["broken", "silent"])
 async def test_a_command_whose_response_is_lost_is_applied_once(node, error):
     def scenario(client):
@@ -126,6 +138,8 @@ async def test_a_command_whose_response_is_lost_is_applied_once(node, error):
         await run(server, scenario, ClientLimits(ping_after=0.2, silence_timeout=1.0, spread=4))
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_an_interrupt_leaves_the_session_usable(node):
     def scenario(client):
         with lose_responses(KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
@@ -136,6 +150,8 @@ async def test_an_interrupt_leaves_the_session_usable(node):
         await run(server, scenario)
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_a_sent_command_is_unknown_after_its_deadline(node):
     def scenario(client):
         with lose_responses(), pytest.raises(CallUnknown, match="has not responded"):
@@ -146,6 +162,8 @@ async def test_a_sent_command_is_unknown_after_its_deadline(node):
         await run(server, scenario)
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_a_call_is_routed_to_a_state_machine_that_was_added_meanwhile(node):
     loop = asyncio.get_running_loop()
 
@@ -158,6 +176,8 @@ async def test_a_call_is_routed_to_a_state_machine_that_was_added_meanwhile(node
         await run(server, scenario)
 
 
+@pytest.mark.real
+@pytest.mark.medium
 async def test_increments_count_once_when_the_leader_stops(tmp_path):
     loop, receive, running = asyncio.get_running_loop(), SocketLink.receive, {}
 
@@ -190,3 +210,92 @@ async def test_increments_count_once_when_the_leader_stops(tmp_path):
             running[server.advertised] = stack
         await initialise(operator, list(running), wait=60)
         await run(server, scenario)
+
+
+# The remaining tests run in virtual time.
+
+
+async def in_thread(function, *arguments):
+    """Run a blocking function in a `SimThread`, and return its result."""
+    results = []
+    await SimThread(lambda: results.append(function(*arguments))).join()
+    return results[0]
+
+
+@asynccontextmanager
+async def caller_of(world):
+    """Yield a blocking client of the leader, as soon as the client has a blocking link. The link is still unused."""
+    dialer = SimBlockingDialer(world.network, "caller")
+    async with Client([f"{leader_of(world).name}:2"], dialer=dialer, random=Random(1), deadline=20) as client:
+        caller = BlockingCalls(block_on, lambda: client)
+        await client.call(KeyValue.put, "key", b"old")
+        (attempts,) = client._running_router().blocking_attempts.values()
+        while not attempts._idle:
+            await in_thread(caller.call, KeyValue.put, "key", b"old")
+            await asyncio.sleep(0.05)
+        yield caller
+    await dialer.close()
+
+
+def spy_on(method):
+    return patch.object(BlockingAttempts, method.__name__, autospec=True, side_effect=method)
+
+
+@cluster_test(**OPTIONS)
+async def test_a_deposed_leader_cannot_confirm_a_blocking_read(world):
+    async with caller_of(world) as caller:
+        for _ in range(60):
+            await in_thread(caller.call, KeyValue.get, "key")
+        old = leader_of(world)
+        async with client_of(world, "writer", [await depose_unnoticed(world)]) as writer:
+            await writer.call(KeyValue.put, "key", b"new")
+        world.network.isolate("caller", [host.name for host in world.hosts if host is not old])
+        counts = node_of(old).replica(0).counts
+        before = counts.witnessed_reads
+        with spy_on(BlockingAttempts._await_witnessed) as await_witnessed:
+            reading = asyncio.create_task(in_thread(caller.call, KeyValue.get, "key"))
+            await asyncio.sleep(0.1)
+        assert (await_witnessed.call_count, counts.witnessed_reads) == (1, before + 1)
+        world.network.heal()
+        assert (await reading).value == b"new"
+
+
+@cluster_test(**OPTIONS)
+async def test_a_late_witness_does_not_repeat_a_blocking_query(world):
+    async with caller_of(world) as caller:
+        for _ in range(60):
+            await in_thread(caller.call, KeyValue.get, "key")
+        world.network.isolate("caller", [host.name for host in followers_of(world)])
+        with (
+            spy_on(BlockingAttempts._await_witnessed) as await_witnessed,
+            patch.object(KeyValue, "query", autospec=True, side_effect=KeyValue.query) as query,
+        ):
+            assert (await in_thread(caller.call, KeyValue.get, "key")).value == b"old"
+        assert (await_witnessed.call_count, query.call_count) == (1, 1)
+
+
+@cluster_test(**OPTIONS)
+async def test_a_blocking_writer_leaves_a_replaced_leader_that_still_responds(world):
+    async with caller_of(world) as caller:
+        await depose_unnoticed(world)
+        began = world.loop.time()
+        with spy_on(BlockingAttempts._await_response) as await_response:
+            assert await in_thread(caller.call, KeyValue.increment, "n") == 1
+        assert await_response.called
+        assert world.loop.time() - began < 1.4
+
+
+@pytest.mark.parametrize("is_link_used", [False, True])
+@cluster_test(**OPTIONS)
+async def test_a_slow_upload_of_a_blocking_caller_is_sent_once(world, is_link_used):
+    large, rate = bytes(300_000), 50_000
+    async with caller_of(world) as caller:
+        if is_link_used:
+            await in_thread(caller.call, KeyValue.get, "key")
+        for host in world.hosts:
+            world.network.narrow("caller", host.name, rate)
+        began = world.loop.time()
+        with spy_on(BlockingAttempts._await_response) as await_response:
+            await in_thread(caller.call, KeyValue.put, "large", large)
+        assert world.loop.time() - began < 1.1 * len(large) / rate
+        assert await_response.called is is_link_used

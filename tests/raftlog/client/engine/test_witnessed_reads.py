@@ -352,6 +352,24 @@ async def test_a_reader_learns_of_the_new_leader_from_its_witness(world):
 
 
 @cluster_test(**OPTIONS)
+async def test_a_new_leader_does_not_interrupt_a_download_from_the_old_leader(world):
+    large, rate = bytes(300_000), 100_000
+    async with reader_of(world) as client:
+        await client.call(KeyValue.put, "large", large)
+        for host in world.hosts:
+            world.network.narrow(host.name, "reader", rate)
+        await depose_unnoticed(world)
+        async with asyncio.timeout(1.1 * len(large) / rate):
+            download = asyncio.create_task(client.at(Level.LOCAL).call(KeyValue.get, "large"))
+            await asyncio.sleep(1)
+            # The witness of this read reports the later term, which starts the search for the new leader.
+            reading = asyncio.create_task(client.call(KeyValue.get, "key"))
+            assert (await download).value == large
+        world.network.heal()
+        await reading
+
+
+@cluster_test(**OPTIONS)
 async def test_a_client_stays_with_a_slow_leader_that_still_leads(world):
     async with reader_of(world) as client:
         world.network.slow(leader_of(world).name, "reader", 2_000_000)

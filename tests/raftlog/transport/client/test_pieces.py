@@ -14,6 +14,7 @@ from raftlog.transport.client.frames import (
     encode_node_frame,
 )
 from raftlog.transport.client.pieces import MAX_WHOLE_BYTES, ClientEnd, NodeEnd
+from raftlog.transport.limits import TransportLimits
 from raftlog.transport.struct_codec import BadFrame
 from tests.raftlog.server.services.memory_link import MemoryConnection
 
@@ -62,6 +63,46 @@ def test_a_frame_that_never_ends_is_rejected(size):
             await node.receive()
 
     run(main())
+
+
+def test_the_size_limit_applies_to_each_frame_and_not_to_their_sum():
+    frame = encode_client_frame(ClientFrame(commands=bytes(TransportLimits().message_bytes // 2)))
+
+    async def main():
+        connection = MemoryConnection()
+        client, node = ClientEnd(connection.client), NodeEnd(connection.node)
+        await client.send(b"")
+        await node.receive()
+        for _ in range(3):
+            await node.send(frame)
+            assert await client.receive() == frame
+
+    run(main())
+
+
+def test_a_response_waits_for_an_acknowledgement_that_is_being_sent():
+    """A gRPC stream allows only one write at a time."""
+    events = []
+
+    async def slow_send(message):
+        events.append("begin")
+        await asyncio.sleep(1)
+        events.append("end")
+
+    async def main():
+        connection = MemoryConnection()
+        connection.node.send = slow_send
+        node = NodeEnd(connection.node)
+        for message in (b"\x7a\x00", b"\x7a\x81\x80\x00x", b"\x82\x01\x81\x80\x00y"):
+            await connection.client.send(message)
+        await node.receive()
+        receiving = asyncio.create_task(node.receive())
+        await asyncio.sleep(0.5)
+        await node.send(b"")
+        assert await receiving == b"xy"
+
+    run(main())
+    assert events == ["begin", "end", "begin", "end"]
 
 
 @pytest.mark.parametrize(
