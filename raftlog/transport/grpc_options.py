@@ -10,9 +10,9 @@ from raftlog.util.fork_safety import check_grpc
 _KEEPALIVE_MS = 5_000
 _KEEPALIVE_TIMEOUT_MS = 2_500
 _PING_TIMEOUT_MS = 5_000
-_BUFFERED_PING_TIMEOUT_MS = 300_000
-"""On a slow link, a ping or its response waits behind all the data that tunnels and proxies have buffered."""
 _CLIENT_KEEPALIVE_MS = 20_000
+_BUFFERED_KEEPALIVES = 6
+"""For how many such intervals a ping may wait behind the data that tunnels and proxies buffer on a slow link."""
 _CONNECT_TIMEOUT_MS = 1_000
 _RECONNECT_MS = 250
 _RESOLVE_MS = 1_000
@@ -36,10 +36,10 @@ def server_options(limits: TransportLimits, *, connections: int | None = None) -
         ("grpc.http2.max_ping_strikes", 0),
         ("grpc.max_concurrent_streams", _MAX_STREAMS),
         # A client whose host has vanished keeps its streams and its subscriber slot until TCP fails to deliver a ping
-        # or, behind a proxy, until the ping times out. By default the first ping is sent after two hours.
+        # or, if only its process is frozen, until the ping times out. By default the first ping comes after two hours.
         ("grpc.keepalive_time_ms", _CLIENT_KEEPALIVE_MS),
         ("grpc.keepalive_timeout_ms", _CLIENT_KEEPALIVE_MS // 2),
-        ("grpc.http2.ping_timeout_ms", _BUFFERED_PING_TIMEOUT_MS),
+        ("grpc.http2.ping_timeout_ms", _BUFFERED_KEEPALIVES * _CLIENT_KEEPALIVE_MS),
         ("grpc.http2.max_pings_without_data", 0),
         # Idle connections and unfinished handshakes count against the connection limit.
         ("grpc.max_connection_idle_ms", _IDLE_MS),
@@ -97,7 +97,9 @@ def open_channel(
     check_grpc()
     values = dict(channel_options(limits))
     if is_watched:
-        values["grpc.keepalive_timeout_ms"] = values["grpc.http2.ping_timeout_ms"] = _BUFFERED_PING_TIMEOUT_MS
+        values["grpc.keepalive_timeout_ms"] = values["grpc.http2.ping_timeout_ms"] = (
+            _BUFFERED_KEEPALIVES * _CLIENT_KEEPALIVE_MS
+        )
     options: list[tuple[str, int | str]] = [*values.items()]
     if not receives_data:
         options.append(("grpc.http2.bdp_probe", 0))

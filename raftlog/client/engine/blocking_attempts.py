@@ -45,6 +45,12 @@ class _PooledLink:
     """Set on the event loop to close the link."""
     call_number: int = 0
     """The number of the latest call on the link. A result with another number is a duplicate."""
+    is_draining: bool = False
+    """Whether the engine has left the node, so that the link only serves to finish its call."""
+
+    @property
+    def is_ending(self) -> bool:
+        return self.is_draining or self.closing.is_set()
 
 
 class BlockingAttempts:
@@ -54,7 +60,7 @@ class BlockingAttempts:
     no lock, and change shared state only in single steps.
 
     Invariants: at most one caller uses a link; a link is idle only while no result is outstanding on the link; all
-    links close when the engine loses its own link.
+    links close or drain when the engine loses its own link.
     """
 
     def __init__(
@@ -72,6 +78,7 @@ class BlockingAttempts:
         self._idle: dict[_PooledLink, None] = {}
         self._owners: dict[asyncio.Task[None], asyncio.Event] = {}
         """The task that owns each link, and the event that closes the link."""
+        self._open: dict[asyncio.Event, _PooledLink] = {}
         self._misses = 0
         self._dial_after = 0.0
         engine.use_several_links()
@@ -96,7 +103,7 @@ class BlockingAttempts:
                 self._count_miss()
                 return None
             # Check the route again, because the link may have been opened for a newer directory than the caller saw.
-            if pooled.closing.is_set() or not is_routed_here():
+            if pooled.is_ending or not is_routed_here():
                 self._call_soon(pooled.closing.set)
                 return None
             if call.size > MAX_WHOLE_BYTES and not pooled.link.has_response:
@@ -119,7 +126,9 @@ class BlockingAttempts:
                 response, result = self._await_witnessed(pooled, call, round_)
             if response is not None:
                 self._idle[pooled] = None
-                if response.offer and reads is not None:
+                if pooled.is_draining:
+                    self._call_soon(pooled.closing.set)
+                elif response.offer and reads is not None:
                     reads.record_ordinary_read(response.offer, engine.time - sent_at)
             if result is not None and (response is None or result.kind in EXECUTED):
                 engine.release(call)
@@ -179,15 +188,21 @@ class BlockingAttempts:
                         own_result := result_in(decode_runs(response.replies), pooled.call_number)
                     ) is not None:
                         engine.record_progress(response)
-                        if response.leader or response.members:
+                        if (response.leader or response.members) and not pooled.is_draining:
                             self._call_soon(engine.connection.follow_hints, response)
                         return response, own_result
                     watchdog.record_applied(response.applied)
                     delay_reason = response.held_up_by
                 if (now := engine.time) >= check_at:
-                    verdict = watchdog.check(now, has_commands=call.level is pending_calls.COMMAND)
+                    can_resend = engine.can_resend(call)
+                    verdict = watchdog.check(
+                        now,
+                        has_commands=call.level is pending_calls.COMMAND,
+                        unrepeatable_bytes=0 if can_resend else call.size,
+                    )
                     self._call_soon(self._follow_verdict, pooled, verdict)
-                    if verdict.silent_seconds:
+                    is_drained = pooled.is_draining and can_resend and not watchdog.is_transferring(now)
+                    if verdict.silent_seconds or is_drained:
                         break
                     if verdict.should_ping:
                         link.send(engine.ping_frame)
@@ -233,10 +248,11 @@ class BlockingAttempts:
             return
         pooled = _PooledLink(BlockingEnd(link, self._loop.time), self._engine.routing, closing)
         try:
-            self._idle[pooled] = None
+            self._open[closing], self._idle[pooled] = pooled, None
             await closing.wait()
         finally:
             closing.set()
+            del self._open[closing]
             self._idle.pop(pooled, None)
             link.shut_down()
             await stream.close()
@@ -246,10 +262,19 @@ class BlockingAttempts:
             pooled.closing.set()
 
     def _close_links(self) -> None:
+        """Close the links. A call in flight goes on if the engine has only moved, or while its transfer proceeds."""
+        engine = self._engine
         for closing in self._owners.values():
+            if (pooled := self._open.get(closing)) is not None and not engine.is_closed:
+                pooled.is_draining = True
+                is_useful = engine.connection.draining or pooled.link.progress.is_transferring(
+                    engine.time, self._limits.ping_after
+                )
+                if is_useful and pooled not in self._idle:
+                    continue
             closing.set()
 
     def _follow_verdict(self, pooled: _PooledLink, verdict: Verdict) -> None:
         """Have the engine's connection act, instead of waiting out the same trouble on its own link."""
-        if not pooled.closing.is_set():
+        if not pooled.is_ending:
             self._engine.connection.follow_verdict(verdict)

@@ -8,6 +8,7 @@ from typing import Protocol
 from raftlog.client.address_picker import AddressPicker, ReplicaPicker
 from raftlog.client.engine.dials import Dials, WatchedLink
 from raftlog.client.engine.leader_search import LeaderSearch
+from raftlog.client.engine.pending_calls import PendingCall
 from raftlog.client.engine.watchdog import Verdict, Watchdog
 from raftlog.client.options import ClientLimits
 from raftlog.client.probes import ProbeStreams
@@ -66,8 +67,8 @@ class LinkUser(Protocol):
     @property
     def has_commands_in_flight(self) -> bool: ...
 
-    def can_resend_all(self) -> bool:
-        """Return whether every call in flight can safely be resent on another link."""
+    def unrepeatable_calls(self) -> Sequence[PendingCall]:
+        """Return the calls in flight that cannot safely be resent on another link."""
         ...
 
     def on_denied(self, reason: str) -> None:
@@ -84,7 +85,7 @@ class Connection:
 
     A link that works is left only for a link that is open: a better node is dialed in the background. A link is given
     up at once if it breaks, if its `Watchdog` says so, if the node redirects a call, or if the node is silent or
-    stalled while another node knows the leader of a later term. Blocking callers' links end with this link.
+    stalled while another node knows the leader of a later term.
 
     Invariants: calls travel on at most one link; `on_link_lost` is called once after each link, before the next.
     """
@@ -282,7 +283,7 @@ class Connection:
         """Handle the drain timeout: drop the link if its calls can be resent, or else cancel the move."""
         if not self.draining or link is not self._link_timeout:
             return
-        if self._user.can_resend_all() and not self._watchdog.is_transferring(self._loop.time()):
+        if not (self._user.unrepeatable_calls() or self._watchdog.is_transferring(self._loop.time())):
             self.drop_link(f"{self.address} named another leader and left calls unanswered")
         else:  # leaving now would make a call's outcome unknown, or waste its transfer
             self.draining = False
@@ -403,7 +404,9 @@ class Connection:
         while self._end_reason is None:
             if self._user.has_calls_in_flight:
                 verdict = self._watchdog.check(
-                    self._loop.time(), has_commands=self._user.has_commands_in_flight
+                    self._loop.time(),
+                    has_commands=self._user.has_commands_in_flight,
+                    unrepeatable_bytes=sum(call.size for call in self._user.unrepeatable_calls()),
                 )
                 if verdict.should_ping:
                     self._ping()
@@ -430,7 +433,7 @@ class Connection:
             return
         # Leaving makes the outcome of a command without a session unknown, so its node gets more time.
         is_overdue = self._watchdog.stalled_seconds(self._loop.time()) >= self._limits.ping_after
-        if is_overdue or self._user.can_resend_all():
+        if is_overdue or not self._user.unrepeatable_calls():
             # Behind a proxy, the leader's own address may be unreachable.
             is_known = report.leader in self.other_addresses()
             self._addresses.set_leader_hint(report.leader if is_known else reporter)

@@ -547,10 +547,9 @@ class Engine:
             call.level is COMMAND and call.state is CallState.SENT for call in self._in_flight.calls.values()
         )
 
-    def can_resend_all(self) -> bool:
-        return all(
-            call.state is CallState.DONE or self._can_resend(call) for call in self._in_flight.calls.values()
-        )
+    def unrepeatable_calls(self) -> list[PendingCall]:
+        calls = self._in_flight.calls.values()
+        return [call for call in calls if call.state is not CallState.DONE and not self.can_resend(call)]
 
     def receive(self, frame: bytes) -> None:
         """Handle a frame from the node: resolve or retry its calls, and follow its leader hint."""
@@ -648,7 +647,7 @@ class Engine:
         if kind is Kind.FAULT:
             connection.record_success()
         # An unknown outcome is final unless resending the call is safe.
-        if kind is not Kind.UNKNOWN or self._can_resend(call):
+        if kind is not Kind.UNKNOWN or self.can_resend(call):
             reason = retryable_refusal(call, result, connection.address, follows=connection.follows_hints)
             if reason is not None:
                 self._retry(call, reason)
@@ -865,7 +864,7 @@ class Engine:
 
     # Retries.
 
-    def _can_resend(self, call: PendingCall) -> bool:
+    def can_resend(self, call: PendingCall) -> bool:
         """Return whether resending a call is safe: it is a query, has a sequence number, or maintains the session.
 
         Opening a second, unused session does no harm.
@@ -924,7 +923,7 @@ class Engine:
         for call in calls:
             if call.state is CallState.DONE:
                 continue
-            if not self._can_resend(call):
+            if not self.can_resend(call):
                 self._resolve(call, pending_calls.link_lost(self.connection.disconnected_reason))
                 continue
             # The command may have reached the node, so it can no longer be reported as failed.
@@ -974,6 +973,7 @@ class Engine:
     def finish(self) -> bool:
         """Make `run` close the link and return, after `close`. Return False if the caller must cancel `run` instead."""
         self._expiry.stop()
+        self.on_disconnect()
         return self.connection.finish()
 
 

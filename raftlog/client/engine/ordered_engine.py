@@ -109,10 +109,8 @@ class OrderedEngine(Engine):
             return refusal(Kind.UNKNOWN, f"{self._broken_reason}: {MAY_HAVE_HAPPENED}")
         return refusal(Kind.FAILED, f"{self._broken_reason}: this command has not happened and will not")
 
-    def _can_resend(self, call: PendingCall) -> bool:
-        return super()._can_resend(call) and (
-            self._broken_reason is None or not self._queues.in_session(call)
-        )
+    def can_resend(self, call: PendingCall) -> bool:
+        return super().can_resend(call) and (self._broken_reason is None or not self._queues.in_session(call))
 
     def redirect(self, group: GroupId | str, *, is_split: bool = False) -> None:
         """Send the commands to `group`, now that the cluster is known to have several state machines.

@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from raftlog.client.options import ClientLimits
 from raftlog.core.ids import Index
-from raftlog.transport.client.pieces import Progress
+from raftlog.transport.client.pieces import Progress, max_silence
 
 _PING_GRACE: Final = 1 / 8
 """The share of `ping_after` that a node has for responding to a ping, before it counts as suspect."""
@@ -58,14 +58,19 @@ class Watchdog:
 
     def is_transferring(self, now: float) -> bool:
         """Return whether a large frame is making progress, which no move to another node may interrupt."""
-        return now - self._progress.piece_at < max(self._limits.ping_after, self._progress.patience)
+        return self._progress.is_transferring(now, self._limits.ping_after)
 
-    def check(self, now: float, *, has_commands: bool) -> Verdict:
-        """Judge a link that has calls in flight."""
+    def check(self, now: float, *, has_commands: bool, unrepeatable_bytes: int) -> Verdict:
+        """Judge a link that has calls in flight.
+
+        A link that suddenly slows down in the middle of a piece looks dead. A new link, with small pieces, is the
+        quickest way out. But the commands that cannot be resent, of `unrepeatable_bytes` in all, must wait.
+        """
         progress = self._progress
         heard_at = max(self._waiting_since, progress.at)
         silent, ping_after = now - heard_at, max(self._limits.ping_after, progress.patience * 2 / 3)
-        if silent >= max(self._limits.silence_timeout, progress.patience):
+        timeout = max(self._limits.silence_timeout, progress.patience, max_silence(unrepeatable_bytes))
+        if silent >= timeout:
             return Verdict(0.0, silent_seconds=silent)
         until_stalled = ping_after - self.stalled_seconds(now)
         is_stalled = has_commands and until_stalled <= 0
@@ -75,5 +80,5 @@ class Watchdog:
         if self._pinged_at < heard_at:
             self._pinged_at = now
             return Verdict(ping_after * _PING_GRACE, should_ping=True, is_stalled=is_stalled)
-        pause = min(ping_after / 2, max(self._limits.silence_timeout, progress.patience) - silent)
+        pause = min(ping_after / 2, timeout - silent)
         return Verdict(max(pause, _MIN_PAUSE), is_suspect=True, is_stalled=is_stalled)

@@ -30,13 +30,14 @@ _MAX_PIECE_BYTES: Final = 128 << 10
 _FAST_BYTES: Final = 2 * _MAX_PIECE_BYTES
 _FAST_SECONDS: Final = 0.25
 """A link is fast if it delivers `_FAST_BYTES` within this time, and counts as fast for as long again."""
+_MIN_BYTES_PER_SECOND: Final = 6_000
 _PATIENCE_FACTOR: Final = 4
 """The multiple of the last piece's time that the next piece may take: twice the size, at half the speed."""
 _MAX_FRAME_BYTES: Final = TransportLimits().message_bytes
 """A larger frame is sent whole, so that the transport's own limit applies."""
 _ACKNOWLEDGE_SECONDS: Final = 0.1
 """The min interval between acknowledgements."""
-_HELLO_SECONDS: Final = 1.0
+_HELLO_SECONDS: Final = 3.0
 """How long a large frame waits for a new link's first response, which says whether the node accepts pieces."""
 
 _MORE, _LAST = b"\x7a", b"\x82\x01"
@@ -57,6 +58,14 @@ class Progress:
         """When the last piece or acknowledgement arrived."""
         self.patience = 0.0
         """The seconds that the next piece may need at the link's speed; 0 unless a transfer is under way."""
+
+    def is_transferring(self, now: float, min_patience: float) -> bool:
+        return now - self.piece_at < max(min_patience, self.patience)
+
+
+def max_silence(sent_bytes: int) -> float:
+    """Return for how long the slowest supported link may show no life, after calls of this size were sent."""
+    return min(sent_bytes, _MAX_PIECE_BYTES) / _MIN_BYTES_PER_SECOND
 
 
 class _End:
@@ -142,7 +151,8 @@ class ClientEnd(_End):
         self._link = link
         self._purpose = purpose
         self.close = link.close
-        self._has_response = asyncio.Event()
+        self._has_received = asyncio.Event()
+        """Set once the first frame has arrived, or the link has ended."""
 
     async def send(self, frame: bytes) -> None:
         if len(frame) <= MAX_WHOLE_BYTES and not self._prefix:
@@ -152,16 +162,19 @@ class ClientEnd(_End):
             await self.send(encode_client_frame(ClientFrame(group=decode_client_frame(frame).group)))
             with suppress(TimeoutError):
                 async with asyncio.timeout(_HELLO_SECONDS):
-                    await self._has_response.wait()
+                    await self._has_received.wait()
         for message in self._messages(frame):
             await self._link.send(message)
         return None
 
     async def receive(self) -> bytes | None:
-        while (message := await self._link.receive()) is not None:
-            if (frame := self._accept(message)) is not None:
-                return frame
-        return None
+        try:
+            while (message := await self._link.receive()) is not None:
+                if (frame := self._frame_in(message)) is not None:
+                    return frame
+            return None
+        finally:
+            self._has_received.set()
 
     async def receive_within(self, seconds: float) -> bytes | None:
         """Like `receive`, but raise TimeoutError if nothing at all arrives for `seconds`."""
@@ -169,13 +182,8 @@ class ClientEnd(_End):
             async with asyncio.timeout(max(seconds, self.progress.patience)):
                 if (message := await self._link.receive()) is None:
                     return None
-            if (frame := self._accept(message)) is not None:
+            if (frame := self._frame_in(message)) is not None:
                 return frame
-
-    def _accept(self, message: bytes) -> bytes | None:
-        if self._is_accepted is None:
-            self._has_response.set()
-        return self._frame_in(message)
 
 
 class BlockingEnd(_End):

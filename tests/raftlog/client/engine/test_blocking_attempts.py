@@ -299,3 +299,26 @@ async def test_a_slow_upload_of_a_blocking_caller_is_sent_once(world, is_link_us
             await in_thread(caller.call, KeyValue.put, "large", large)
         assert world.loop.time() - began < 1.1 * len(large) / rate
         assert await_response.called is is_link_used
+
+
+@cluster_test(**OPTIONS)
+async def test_a_move_to_the_leader_does_not_interrupt_a_blocking_transfer(world):
+    leader, follower, large = leader_of(world), followers_of(world)[0], bytes(300_000)
+    world.network.isolate("caller", [leader.name])
+    dialer = SimBlockingDialer(world.network, "caller")
+    async with Client([f"{follower.name}:2"], dialer=dialer, random=Random(1), deadline=30) as client:
+        caller = BlockingCalls(block_on, lambda: client)
+        await client.call(KeyValue.put, "large", large)
+        for _ in range(30):
+            await in_thread(caller.call, KeyValue.get, "key")
+        world.network.heal()
+        await asyncio.sleep(10)
+        world.network.narrow(follower.name, "caller", 50_000)
+        world.network.slow("caller", leader.name, 500_000)
+        await in_thread(caller.call, KeyValue.get, "the response names the leader")
+        with patch.object(KeyValue, "query", autospec=True, side_effect=KeyValue.query) as query:
+            assert (await in_thread(caller.call, KeyValue.get, "large")).value == large
+        ((engine, attempts),) = client._running_router().blocking_attempts.items()
+        await asyncio.sleep(1)
+        assert (query.call_count, engine.address, attempts._open) == (1, f"{leader.name}:2", {})
+    await dialer.close()

@@ -202,3 +202,23 @@ async def test_a_slow_first_response_is_not_blamed_on_a_new_leader(world):
         ):
             await client.options(deadline=2.5).call(KeyValue.get, "key")
         assert sum(bool(frame.queries) for frame in frames) == 1
+
+
+@cluster_test(machine=KeyValue, weather=STEADY)
+async def test_a_first_call_is_sent_in_pieces_over_a_very_long_link(world):
+    leader = leader_of(world)
+    for route in ((HOST, leader.name), (leader.name, HOST)):
+        world.network.slow(*route, 550_000)
+        world.network.narrow(*route, 10_000)
+    async with client_of(world, HOST, [leader], session=False, deadline=40) as client:
+        await client.call(KeyValue.put, "large", LARGE)
+
+
+@pytest.mark.parametrize("session", [True, False])
+@cluster_test(machine=KeyValue, weather=STEADY)
+async def test_an_upload_succeeds_if_a_fast_link_suddenly_slows_down(world, session):
+    async with client_of(world, HOST, [leader_of(world)], session=session, deadline=40) as client:
+        await client.call(KeyValue.put, "large", 3 * LARGE)
+        for host in world.hosts:
+            world.network.narrow(HOST, host.name, 20_000)
+        await client.call(KeyValue.put, "large", LARGE)
