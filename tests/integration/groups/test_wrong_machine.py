@@ -22,7 +22,7 @@ async def test_command_whose_link_was_lost_is_not_repeated_in_the_first_machine(
         await client.call(Tally.add, "x", 1)
         await add_machine(world, "purse", Purse)
         gone = next(
-            host for host in world.hosts if client._router.first._connection.address == f"{host.name}:2"
+            host for host in world.hosts if client._router.first.address == f"{host.name}:2"
         )
         world.network.cut("c", gone.name)
         purse, tally = await asyncio.gather(client.outcome(Purse.add, "x", 1), client.call(Tally.add, "y", 1))
