@@ -21,9 +21,7 @@ async def test_command_whose_link_was_lost_is_not_repeated_in_the_first_machine(
     async with client_of(world, "c", deadline=15.0) as client:
         await client.call(Tally.add, "x", 1)
         await add_machine(world, "purse", Purse)
-        gone = next(
-            host for host in world.hosts if client._router.first.address == f"{host.name}:2"
-        )
+        gone = next(host for host in world.hosts if client._router.first.address == f"{host.name}:2")
         world.network.cut("c", gone.name)
         purse, tally = await asyncio.gather(client.outcome(Purse.add, "x", 1), client.call(Tally.add, "y", 1))
         assert (await client.call(Tally.read, "x"), tally) == (1, 1)
