@@ -36,6 +36,8 @@ class SnapshotStates:
     def __init__(self, context: NodeTierContext) -> None:
         self._context = context
         self._hashes: dict[tuple[GroupId, Index, Origin], tuple[int, str]] = {}
+        self._second_hashes: dict[tuple[GroupId, Index], tuple[int, str]] = {}
+        """Where new code has stood in for the old code, each of the two may have written a snapshot."""
         self._ids: set[int] = set()
         self._final_states: dict[GroupId, tuple[Index, str, EncodedState]] = {}
 
@@ -58,6 +60,8 @@ class SnapshotStates:
         known, holder = self._hashes.setdefault(
             (stored.manifest.group, index, snapshot.origin), (state, name)
         )
+        if known != state and index in group.machines.stand_ins:
+            known, holder = self._second_hashes.setdefault((group.id, index), (state, name))
         if known != state and not self._context.diverged:
             raise Violation(
                 "I13", f"{name} keeps a state at {index} of hash {state:x}, that of {holder} is {known:x}"

@@ -7,6 +7,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from jepsen_like.sim.disk_image import Write
 from jepsen_like.sim.invariants.core_view import CoreView
 from jepsen_like.sim.invariants.rules.leases import counted_round
@@ -17,7 +19,7 @@ from jepsen_like.sim.node.hosts.codes import report_run
 from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
-from raftlog.core.deployment import CodeNotice, CodeReport
+from raftlog.core.deployment import Code, CodeNotice, CodeReport
 from raftlog.core.digests import STANDBY_CODE, UNKNOWN_ORIGIN
 from raftlog.core.entry import Entry
 from raftlog.core.group_list import NO_GROUPS, GroupList
@@ -31,6 +33,7 @@ from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.core.versions import LEVEL
 from raftlog.core.witnesses import Witnesses
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
@@ -184,7 +187,7 @@ class ObservedNode(Node):
             is_named = applier.gate.deployment is not None and self._context.is_member(
                 self.core_of(applier.group).state.node
             )
-            report_run(self._context, applier.group, self._name, applier.gate.code, entry, is_named)
+            report_run(self._context, applier.group, self._name, _claimed_code(applier.gate), entry, is_named)
             self._context.groups[applier.group].machines.record_served(self._name, entry)
         on_applied(entry)
 
@@ -272,6 +275,16 @@ class ObservedNode(Node):
                 self._integrity.list_durable(durable)
             except Violation as problem:
                 self._context.fail_run(problem)
+
+
+def _claimed_code(gate: CodeGate) -> Code:
+    """Return a node's code for U3. A new replica learns the environment of an upgraded log only from a later entry."""
+    named = gate.deployment and gate.deployment.code.environment
+    return (
+        replace(gate.code, environment=None)
+        if named is None and gate.first_environment is None
+        else gate.code
+    )
 
 
 class GroupObserver:
