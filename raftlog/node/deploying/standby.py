@@ -22,7 +22,7 @@ from raftlog.core.deployment import (
     record_in,
 )
 from raftlog.core.entry import Entry, EntryKind
-from raftlog.core.ids import EntryId, Index, Micros
+from raftlog.core.ids import EntryId, Index, Micros, NodeId
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
@@ -176,6 +176,8 @@ class Standby:
         self._unusable: dict[Code, str] = {}
         """Why, for each code whose helper has failed for good."""
         self._failure = ""
+        self._witness: NodeId | None = None
+        """The node that can best reproduce what was acknowledged, while `has_unproved_replay`."""
         self.has_unproved_replay = False
         """Whether the standby has failed because of a replay with its own class, and not because of a loss."""
         self._drops_helper = False
@@ -222,7 +224,23 @@ class Standby:
                 f"the old code has spent {seconds} s on the entries after {self._queue.applied}; if a command never "
                 "ends, see `raftlog skip --help`"
             )
-        return self._failure
+        return (
+            f"{self._failure}. {self._remedy}"
+            if self._failure and self.has_unproved_replay
+            else self._failure
+        )
+
+    @property
+    def _remedy(self) -> str:
+        """The ways out of a failed replay. The witness may have been removed since, and any voter will do."""
+        membership = self._state.membership
+        member = membership.member(
+            self._witness if self._witness in membership.voters else membership.voters[0]
+        )
+        return (
+            f"To keep that, start {(member and member.name) or 'this node'} with the previous release, and deploy "
+            f"again once it is ready. Or serve the new outcome with `raftlog accept` ({MANUAL})"
+        )
 
     def wake(self) -> None:
         """Look again at the log, at `crossing` and at `may_prepare`."""
@@ -254,6 +272,7 @@ class Standby:
         )
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
         self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
+        self._witness = earlier._witness
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -578,12 +597,10 @@ class Standby:
             await self._cross(crossing, replay)
         except OldCodeUnusable as error:
             self.cannot_cross, self.stage, self.has_unproved_replay = crossing.at, Stage.FAILED, True
-            member = self._state.membership.member(crossing.witness or self._state.node)
+            self._witness = crossing.witness
             self._fail(
                 f"no node can run the code in force ({why_no_state}), and a replay with the new code is not known to "
-                f"give what was acknowledged: {error}. To keep that, start {(member and member.name) or 'this node'} "
-                "with the previous release, and deploy again once it is ready. Or serve the new outcome with "
-                f"`raftlog accept` ({MANUAL})"
+                f"give what was acknowledged: {error}"
             )
         finally:
             self._replay = self._busy_since = None
@@ -635,7 +652,7 @@ class Standby:
 
     def _fail(self, problem: str) -> None:
         self._failure = problem
-        self._on_event(problem, ERROR)
+        self._on_event(self.problem, ERROR)
         self._context.schedule_full_run()
 
     async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:

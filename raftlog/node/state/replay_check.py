@@ -11,7 +11,7 @@ import msgspec
 
 from raftlog.core.deployment import Code, Deployment, Evidence
 from raftlog.core.digests import Unreproduced
-from raftlog.core.ids import GroupId, Index, Term
+from raftlog.core.ids import EntryId, GroupId, Index, Term
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.machine.applying.faults import ReplayDiffers
@@ -92,6 +92,8 @@ class ReplayCheck:
             )
         self._is_complete = records.header.has_stopped
         """Whether the replica is known to have shown no outcome after its snapshot and its records."""
+        self._unexplained_to = None if self._is_complete else EntryId(self._term_at_start, recovered.last)
+        """The end of the log after a run that may have shown outcomes whose records are lost."""
         self._header = header = records.header = msgspec.structs.replace(records.header, has_stopped=False)
         applier.gate.checks_digests_after = max(applier.gate.checks_digests_after, header.accepted_to)
         applier.gate.first_environment = header.first_environment
@@ -232,8 +234,11 @@ class ReplayCheck:
         self._keep(stop_snapshot=index)
 
     def on_clean_stop(self) -> None:
-        """Note that the replica has a snapshot of all that it has applied, and applies no more."""
-        self._is_complete = True
+        """Note that the replica has a snapshot of all that it has applied, and applies no more.
+
+        That says nothing about an earlier run that ended abruptly, unless this run has got further.
+        """
+        self._is_complete = self._unexplained_to is None or self._applier.applied > self._unexplained_to
 
     def close(self) -> None:
         """Tell the next start whether anything may be missing. The node stops without an error."""

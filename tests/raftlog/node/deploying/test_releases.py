@@ -17,7 +17,7 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.values import LogRequest
 from raftlog.core.deployment import RELEASE, Marked, Stage, record_in
-from raftlog.core.membership_change import AddLearner
+from raftlog.core.membership_change import AddLearner, Remove
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
 from raftlog.machine.event import BEGINNING
@@ -26,6 +26,7 @@ from raftlog.node.deploying.deployer import Deployer
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
 from raftlog.server.archive_service import ArchiveService
+from raftlog.testing.journal import MemoryJournal
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -133,6 +134,15 @@ async def totals(world, deadline=30):
         return await client.call(Shop.read)
 
 
+async def first_events(world, host):
+    async with client_of(world, "subscriber", [host], follow=False) as client:
+        subscription = client.subscribe(Placed, start=BEGINNING)
+        while not (events := (await subscription.batch()).events):
+            pass
+        await subscription.close()
+    return list(events)
+
+
 def leader_last(world):
     return sorted(world.hosts, key=lambda host: host is leader_of(world))
 
@@ -142,7 +152,7 @@ def running(world):
 
 
 def problems(world) -> str:
-    return " ".join(deployer_of(host).problem for host in running(world))
+    return " ".join(deployer_of(host).problem for host in running(world)).strip()
 
 
 def notices(world, name) -> list[str]:
@@ -376,6 +386,25 @@ async def test_entries_from_before_the_upgrade_belong_to_the_first_named_environ
     assert (await place(world, 2), await totals(world)) == (2, {1: 1, 2: 2})
 
 
+@shop_test(nodes=1, non_members=1, level=NAMES_ENVIRONMENT - 1, first_level=NAMES_ENVIRONMENT - 1)
+async def test_a_new_node_keeps_nothing_of_entries_that_it_has_run_in_a_later_environment(world):
+    first, new = world.hosts
+    await place(world, 1, Shop.announce)
+    await stop(first, "kill")
+    world.level = LEVEL
+    await start(first, 1)
+    await until(lambda: (named := deployer_of(first).deployment) and named.code.environment is not None, 30)
+    await deploy(first, 2)
+    await wait_until_in_force(first)
+    changes = [AddLearner(as_member(new))]
+    await node_of(first).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await new.bootstrap(world.membership)
+    await start(new, 2)
+    await wait_until_in_force(new)
+    await wait_until_ready(new)
+    assert await first_events(world, new) == [Placed(1)]
+
+
 async def form(cluster, level=LEVEL):
     """Return a cluster whose hosts have had different libraries from the beginning."""
     await cluster.stop()
@@ -572,7 +601,7 @@ async def test_a_new_leader_does_not_impose_a_state_that_no_result_has_shown(unu
     await asyncio.sleep(10)
     found = [dict(machine_of(host).totals) for host in world.hosts], problems(world)
     await world.stop()
-    assert found == ([{1: 1}] * 3, "  ")
+    assert found == ([{1: 1}] * 3, "")
 
 
 @pytest.mark.parametrize("keeps_sources", [True, False])
@@ -590,6 +619,25 @@ async def test_a_power_failure_is_not_taken_for_the_clean_stop_before_it(world, 
     await start(host, 2)
     await asyncio.sleep(10)
     assert problems(world) or notices(world, Notice.STATE_UNVERIFIED) or (await totals(world))[1] == 1
+
+
+@shop_test()
+async def test_a_clean_stop_does_not_vouch_for_the_power_failure_before_it(world):
+    for host in world.hosts:
+        await deploy(host, 1)
+    await asyncio.sleep(1)
+    synced = {host: MemoryJournal(host.disk.journal.files) for host in world.hosts}
+    async with client_of(world, "buyer", deadline=1) as client:
+        assert await client.call(Shop.place, 1) == 1
+        await world.crash()
+    for host in world.hosts:  # alone, no node learns that the command is committed
+        host.disk.journal = synced[host]
+        await start(host, 1)
+        await host.stop()
+    for host in world.hosts:
+        await start(host, 2)
+    await asyncio.sleep(10)
+    assert problems(world) or notices(world, Notice.STATE_UNVERIFIED) or await totals(world) == {1: 1}
 
 
 @pytest.mark.parametrize("rate", [1, 2])
@@ -664,12 +712,7 @@ async def test_a_canary_keeps_no_event_that_its_helper_has_got_wrong(world, is_r
     for host in () if is_reverted else others:
         await deploy(host, rate, money="2")
     await wait_until_in_force(*world.hosts)
-    async with client_of(world, "subscriber", [canary], follow=False) as client:
-        subscription = client.subscribe(Placed, start=BEGINNING)
-        while not (events := (await subscription.batch()).events):
-            pass
-        await subscription.close()
-    assert list(events) == [Placed(1)]
+    assert await first_events(world, canary) == [Placed(1)]
 
 
 @shop_test()
@@ -684,6 +727,25 @@ async def test_nodes_whose_replays_have_failed_take_the_state_of_the_previous_re
     await deploy(host := next(host for host in world.hosts if host.name == named), 1)
     await wait_until_in_force(*(other for other in world.hosts if other is not host))
     assert (await totals(world), await place(world, 2)) == ({1: 1}, 2)
+
+
+@shop_test()
+async def test_no_message_asks_for_the_previous_release_on_a_removed_node(world):
+    await place(world, 1)
+    await asyncio.sleep(1)
+    await asyncio.gather(*(stop(host, "kill") for host in world.hosts))
+    for host in world.hosts:
+        await start(host, 2)
+    await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 30)
+    (removed,) = (host for host in world.hosts if f"start {host.name} with" in problems(world))
+    changes = [Remove(removed.id)]
+    await node_of(leader_of(world)).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await asyncio.sleep(5)
+    await removed.stop()
+    named = set(re.findall(r"start (\w+) with the previous release", problems(world)))
+    await deploy(next(host for host in world.hosts if host.name == min(named)), 1)
+    assert removed.name not in named
+    assert await totals(world) == {1: 1}
 
 
 @shop_test(machine=SelfSaving)
