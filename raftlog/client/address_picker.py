@@ -52,6 +52,8 @@ class AddressPicker:
         self._configured = tuple(configured)
         self._members: tuple[str, ...] = ()
         """The members' addresses, once a node has reported them. The original addresses may be outdated by then."""
+        self.reported: Sequence[str] = ()
+        """The members' addresses in the last report, also if the client is behind a proxy."""
         self._random = random
         self._cursor = random.randrange(len(self._configured))
         self._failures = 0
@@ -71,6 +73,7 @@ class AddressPicker:
         The addresses are ignored unless they include `reached`, because the client must then be behind a tunnel or
         proxy.
         """
+        self.reported = members
         if reached in members:
             if self._nodes is not None:
                 self._nodes.members = members
@@ -172,6 +175,7 @@ class ReplicaPicker(AddressPicker):
         super().record_failure(full=full)
 
     def set_members(self, members: Sequence[str], reached: str) -> None:
+        self.reported = members
         if reached in members:
             self._members = self._cluster.members = tuple(members)  # nodes list the replicas first
 

@@ -16,6 +16,9 @@ class Lane(Enum):
     """A hash implemented in C: `Enum.__hash__` is a Python call, and a lane is looked up for every frame."""
 
 
+MIN_BYTES_PER_SECOND = 6_000
+"""The rate of the slowest link over which a transfer does not time out."""
+
 FRAME_OVERHEAD = 64
 """Extra bytes charged for each queued frame, so that a flood of tiny frames also fills the queue."""
 

@@ -365,7 +365,10 @@ class Connection:
                 helpers = [tasks.create_task(self._watch(), name=f"watch {address}")]
                 if self._probes is not None:
                     search = self._search = LeaderSearch(
-                        self._probes, lambda: self._user.group, self.other_addresses, self._leave_if_replaced
+                        self._probes,
+                        lambda: self._user.group,
+                        self._addresses_to_ask,
+                        self._leave_if_replaced,
                     )
                     helpers.append(tasks.create_task(search.run(), name=f"replace {address}"))
                 await self._send(link)
@@ -422,6 +425,10 @@ class Connection:
         self._ping_due = True
         self._wakeup.set()
 
+    def _addresses_to_ask(self) -> Sequence[str]:
+        """Behind one proxy, the nodes' own addresses may be reachable too, and asking them costs no call."""
+        return self.other_addresses() or [each for each in self._addresses.reported if each != self.address]
+
     def _leave_if_replaced(self, reporter: str, report: LeaderReport) -> None:
         if self._user.cluster_id not in (0, report.cluster_id) or self._end_reason is not None:
             return
@@ -440,7 +447,7 @@ class Connection:
             # The node may only be slow, or a follower, so other groups that it leads must not avoid it.
             self.unresponsive.add(self.address)
             self.term = report.term
-            self.drop_link(f"the node left calls unanswered, and {report.leader} leads now")
+            self.drop_link(f"the node left calls unanswered, and {report.leader} became the leader")
 
     async def _send(self, link: WatchedLink) -> None:
         """Send the engine's frames until the link ends or has drained."""

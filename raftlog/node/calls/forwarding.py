@@ -13,6 +13,7 @@ from raftlog.core.entry import encode_commands
 from raftlog.core.ids import Boot, GroupId, Index, Micros, NodeId, RequestId
 from raftlog.machine.result import Kind, Result, refusal, result_too_large
 from raftlog.node.calls.batches import CommandBatch, UnansweredCommands
+from raftlog.transport.limits import MIN_BYTES_PER_SECOND
 from raftlog.transport.peer.port import Forward, ForwardReply
 
 _results = msgspec.msgpack.Decoder(list[Result])
@@ -20,11 +21,13 @@ _encode = msgspec.msgpack.Encoder().encode
 
 LOST = refusal(
     Kind.UNKNOWN,
-    "the leader did not respond to the forwarded command; it may have happened: retry in the session",
+    "the leader did not respond to the forwarded command; it may have happened",
 )
 
 MAX_REPLY_BYTES = 11 << 20
 """The max bytes of results in the reply to one forward, so that the reply fits in a message between nodes."""
+_SMALL_BYTES = 16 << 10
+"""The bytes of pending forwards whose transfer the ordinary timeout covers on any link."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +38,9 @@ class _SentForward:
     size: int
     leader: NodeId
     until: Micros
-    """When the forward times out."""
+    """When the forward times out, if it is known to have left the link."""
+    arrives_by: Micros
+    """When the forward times out otherwise: the slowest supported link has carried it by then."""
 
 
 class Forwards:
@@ -49,6 +54,8 @@ class Forwards:
         """`grace` is how long a replaced leader may still reply, as it does after a leadership transfer."""
         self._boot = boot
         self._counter = 0
+        self._left_link = 0
+        """The counter up to which forwards have arrived or are lost. Forwards travel in order."""
         self._max_bytes = max_bytes
         self._sent: dict[RequestId, _SentForward] = {}
         self.size = 0
@@ -83,8 +90,10 @@ class Forwards:
         id = RequestId(self._boot, self._counter)
         commands = [command for part in batches for command in part.commands]
         size = sum(part.size for part in batches)
-        self._sent[id] = _SentForward(UnansweredCommands(0, commands, batches), size, leader, until)
         self.size += size
+        arrives_by = until + max(0, self.size - _SMALL_BYTES) * 1_000_000 // MIN_BYTES_PER_SECOND
+        calls = UnansweredCommands(0, commands, batches)
+        self._sent[id] = _SentForward(calls, size, leader, until, arrives_by)
         return Forward(group, id, encode_commands(commands), knows_groups, signatures, logic)
 
     def reject_unsent(self, id: RequestId, result: Result) -> None:
@@ -96,6 +105,7 @@ class Forwards:
         sent = self._sent.get(reply.id)
         if sent is None or sent.leader != sender:
             return
+        self._left_link = max(self._left_link, reply.id.counter)
         try:
             results = _results.decode(reply.replies)
         except (ValueError, RecursionError):
@@ -113,7 +123,9 @@ class Forwards:
             self._leader, self._led_since = leader, now
         replaced = now - self._led_since >= self._grace
         for id, sent in list(self._sent.items()):
-            if (replaced and sent.leader != leader) or sent.until <= now:
+            # While the queue is full, no later forward can show that this one was lost.
+            until = sent.until if id.counter <= self._left_link or self.full else sent.arrives_by
+            if (replaced and sent.leader != leader) or until <= now:
                 self._finish(id, LOST)
 
     def abandon(self) -> None:
@@ -123,6 +135,7 @@ class Forwards:
 
     def abandon_repeatable(self, leader: NodeId) -> None:
         """Report an unknown outcome for the forwards to `leader` whose commands all have a session or a key."""
+        self._left_link = self._counter
         for id, sent in list(self._sent.items()):
             if sent.leader == leader and all(command.client_id for command in sent.calls.commands):
                 self._finish(id, LOST)

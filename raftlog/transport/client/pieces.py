@@ -19,7 +19,7 @@ from typing import Final
 from raftlog.transport.client.frames import ClientFrame, decode_client_frame, encode_client_frame
 from raftlog.transport.client.link import BlockingLink, Link, Purpose
 from raftlog.transport.client.local_link import LocalLink
-from raftlog.transport.limits import TransportLimits
+from raftlog.transport.limits import MIN_BYTES_PER_SECOND, TransportLimits
 from raftlog.transport.struct_codec import BadFrame
 
 MAX_WHOLE_BYTES: Final = 16 << 10
@@ -30,7 +30,6 @@ _MAX_PIECE_BYTES: Final = 128 << 10
 _FAST_BYTES: Final = 2 * _MAX_PIECE_BYTES
 _FAST_SECONDS: Final = 0.25
 """A link is fast if it delivers `_FAST_BYTES` within this time, and counts as fast for as long again."""
-_MIN_BYTES_PER_SECOND: Final = 6_000
 _PATIENCE_FACTOR: Final = 4
 """The multiple of the last piece's time that the next piece may take: twice the size, at half the speed."""
 _MAX_FRAME_BYTES: Final = TransportLimits().message_bytes
@@ -65,7 +64,7 @@ class Progress:
 
 def max_silence(sent_bytes: int) -> float:
     """Return for how long the slowest supported link may show no life, after calls of this size were sent."""
-    return min(sent_bytes, _MAX_PIECE_BYTES) / _MIN_BYTES_PER_SECOND
+    return min(sent_bytes, _MAX_PIECE_BYTES) / MIN_BYTES_PER_SECOND
 
 
 class _End:

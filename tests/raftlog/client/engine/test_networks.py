@@ -12,6 +12,7 @@ import pytest
 from raftlog import CallFailed, Client
 from raftlog.client.engine.witnessed_reads import WitnessedReads
 from raftlog.machine.event import BEGINNING
+from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.server.services.client_stream import ClientStream
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.network import NetworkConditions
@@ -222,3 +223,32 @@ async def test_an_upload_succeeds_if_a_fast_link_suddenly_slows_down(world, sess
         for host in world.hosts:
             world.network.narrow(HOST, host.name, 20_000)
         await client.call(KeyValue.put, "large", LARGE)
+
+
+@pytest.mark.parametrize("session", [True, False])
+@cluster_test(machine=KeyValue, weather=STEADY)
+async def test_a_forwarded_command_is_sent_once_over_a_narrow_link_between_nodes(world, session):
+    follower, submit = followers_of(world)[0], ProposalQueue.submit_forwarded
+    world.network.isolate(HOST, [host.name for host in world.hosts if host is not follower])
+
+    def arrive(queue, sender, forward, *rest):  # heartbeats have their own connection, and are not delayed
+        world.loop.call_later(len(forward.commands) / 30_000, submit, queue, sender, forward, *rest)
+
+    with patch.object(ProposalQueue, "submit_forwarded", arrive):
+        async with client_of(world, HOST, [follower], session=session, deadline=12) as client:
+            await client.call(KeyValue.put, "large", LARGE)
+
+
+@cluster_test(machine=KeyValue, weather=STEADY)
+async def test_a_client_that_a_balancer_has_sent_to_the_leader_asks_the_other_nodes_too(world):
+    leader, dialer = leader_of(world), SimDialer(world.network, HOST)
+
+    async def dial(address, purpose=Purpose.CALLS):
+        return await dialer.dial(address.replace("balancer:1", f"{leader.name}:2"), purpose)
+
+    async with Client(
+        ["balancer:1"], dialer=SimpleNamespace(dial=dial), random=Random(1), deadline=2.5
+    ) as client:
+        await (counter := Counter(client)).write()
+        world.network.isolate(leader.name, [HOST, *(host.name for host in followers_of(world))])
+        await counter.write()

@@ -1,6 +1,8 @@
 """`Forwards`, which passes a follower's commands on to the leader: each is sent once and answered once, by that leader
 only."""
 
+import pytest
+
 from raftlog.core.entry import Command, decode_commands
 from raftlog.core.ids import META_GROUP, Boot, NodeId, RequestId
 from raftlog.machine.result import Kind, Result, result_too_large
@@ -108,3 +110,23 @@ def test_oversized_results_are_replaced_by_errors() -> None:
     assert (first, third) == (small, Result(Kind.OK, bytes(200)))
     assert second == result_too_large(MAX_REPLY_BYTES - 100, MAX_REPLY_BYTES, leader="a:1")
     assert second.kind is Kind.FAULT, "a caller must not be told that it may not have happened"
+
+
+@pytest.mark.parametrize("sign", ["later reply", "new stream", "full queue"])
+def test_a_large_forward_times_out_late_unless_it_seems_lost(sign) -> None:
+    forwards, got, now = Forwards(Boot(5), 1_000_000), [], 90_000_000
+    forwards.make(
+        META_GROUP, [CommandBatch([Command(0, 1, 0, 1, 1, b"x")], 600_000, got.append)], LEADER, 100
+    )
+    forwards.expire_overdue(now, LEADER)
+    assert got == []
+    size = 500_000 if sign == "full queue" else 100
+    later = forwards.make(
+        META_GROUP, [CommandBatch([Command(9, 2, 0, 1, 1, b"x")], size, len)], LEADER, 2 * now
+    )
+    if sign == "later reply":
+        forwards.deliver_reply(LEADER, reply_to(later, [Result(Kind.OK)], applied=3))
+    elif sign == "new stream":
+        forwards.abandon_repeatable(LEADER)
+    forwards.expire_overdue(now, LEADER)
+    assert got == [[LOST]]
