@@ -24,6 +24,8 @@ _POLL: Micros = 50_000
 _STEP_POLL: Micros = 1_000
 _READING_TIME: Micros = 500_000
 """How long a message stands before the operator follows it. Another node's crossing may end it."""
+_RETURN_TIME: Micros = 4_000_000
+"""How long the operator waits before following a message again. A restarted node may not lead at once."""
 _EDIT_SECONDS = 0.5
 """How long a release runs commands before the operator goes back."""
 _SYNC_SECONDS = 0.6
@@ -108,7 +110,7 @@ class DeployOperator:
         order = world.random_for(f"deployment {release}").sample(world.hosts, len(world.hosts))
         # The hosts that have gone back, each with what it runs meanwhile and afterwards.
         returned: dict[Host, tuple[_Release, _Release]] = {}
-        shown, shown_at = self._request(), world.loop.micros
+        shown, read_at = self._request(), world.loop.micros + _READING_TIME
         while returned or not (
             all(map(release.is_on, order)) and self._is_in_force(release) and self._all_have_state()
         ):
@@ -116,7 +118,7 @@ class DeployOperator:
                 for host in order:
                     if host in returned:
                         if _is_ready(host):
-                            wanted = returned.pop(host)[1]
+                            wanted, read_at = returned.pop(host)[1], world.loop.micros + _RETURN_TIME
                         elif (wanted := returned[host][0]).is_on(host):
                             continue
                         restarts.create_task(self._install(host, wanted, fault.down, is_clean=True))
@@ -134,8 +136,8 @@ class DeployOperator:
                     world.trace.count("event/replay-accepted")
                     host.new_context().run(deployer.accept)
             if (request := self._request()) != shown:
-                shown, shown_at = request, world.loop.micros
-            is_read = world.loop.micros >= shown_at + _READING_TIME
+                shown, read_at = request, max(read_at, world.loop.micros + _READING_TIME)
+            is_read = world.loop.micros >= read_at
             if request is not None and is_read and request[0] not in returned and not accepts:
                 world.trace.count("event/previous-release-returned")
                 named, group = request
