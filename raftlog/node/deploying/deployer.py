@@ -122,8 +122,14 @@ class Deployer:
 
     @property
     def _own_code(self) -> Code:
-        """The node's code, as far as the group's feature level can name it."""
-        return self._applier.gate.code.at_level(self._state.membership.versions.level)
+        """The node's code, as far as the group's log can name it.
+
+        A new shard has the feature level of its parent's seal, but the deployment of a later switch.
+        """
+        code, deployment = self._applier.gate.code, self.deployment
+        if deployment is not None and deployment.code.environment is not None:
+            return code
+        return code.at_level(self._state.membership.versions.level)
 
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""

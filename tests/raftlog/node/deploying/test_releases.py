@@ -16,7 +16,7 @@ from raftlog import CallFailed, CallUnknown, Context, Event, Machine, command, q
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.values import LogRequest
-from raftlog.core.deployment import RELEASE, Marked, Stage, record_in
+from raftlog.core.deployment import RELEASE, Code, Marked, Stage, record_in
 from raftlog.core.membership_change import AddLearner, Remove
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
@@ -403,6 +403,22 @@ async def test_a_new_node_keeps_nothing_of_entries_that_it_has_run_in_a_later_en
     await wait_until_in_force(new)
     await wait_until_ready(new)
     assert await first_events(world, new) == [Placed(1)]
+
+
+@shop_test(nodes=1)
+async def test_a_shard_that_has_inherited_an_environment_deploys_at_its_earlier_level(unused):
+    await unused.stop()
+    level = NAMES_ENVIRONMENT - 1
+    world = SimulatedCluster(
+        2, nodes=1, machine=Shop, weather=NetworkConditions(), level=level, first_level=level
+    )
+    (host,) = world.hosts
+    with patch.object(Code, "at_level", lambda code, level: code):  # as a switch after the parent's seal
+        await world.start()
+        assert await place(world, 1) == 1
+    await deploy(host, 2)
+    assert (await place(world, 2), await totals(world)) == (2, {1: 1, 2: 2})
+    await world.stop()
 
 
 async def form(cluster, level=LEVEL):
