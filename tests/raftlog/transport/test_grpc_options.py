@@ -84,6 +84,7 @@ def test_a_node_is_found_at_its_new_address(tmp_path: Path) -> None:
 async def test_the_connection_of_an_unresponsive_client_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     """A process that is stopped answers nothing, and its machine does not say that it is gone."""
     monkeypatch.setattr(grpc_options, "_CLIENT_KEEPALIVE_MS", 1_000)
+    monkeypatch.setattr(grpc_options, "_BUFFERED_KEEPALIVES", 1)
 
     arrived, left = asyncio.Event(), asyncio.Event()
 

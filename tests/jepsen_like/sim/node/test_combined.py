@@ -172,7 +172,7 @@ def test_a_run_with_damaged_and_restored_tables_can_be_repeated() -> None:
         ("history", "F2", History, "add", lambda *_: False),
         ("retention", "F3", Partition, "count_expired", lambda self, *_: len(self._segments)),
         ("compaction", "F4", Compactor, "_keeps", lambda *_: False),
-        ("blocking", "G14", blocking_attempts, "_result_in", lambda *_: Result(Kind.OK, b"\x90")),
+        ("blocking", "G14", blocking_attempts, "result_in", lambda *_: Result(Kind.OK, b"\x90")),
         ("tables", "F6", Context, "begin_again", lambda *_: None),
     ],
 )

@@ -24,7 +24,7 @@ from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.client.socket_link import SocketLink
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
-from tests.raftlog.client.engine.test_witnessed_reads import OPTIONS, depose_unnoticed
+from tests.raftlog.client.engine.support import OPTIONS, depose_unnoticed
 from tests.raftlog.client.unreliable_nodes import SimBlockingDialer, SimThread, block_on
 from tests.support.cluster import client_of, cluster_test, followers_of, leader_of, node_of
 from tests.support.polling import wait_until

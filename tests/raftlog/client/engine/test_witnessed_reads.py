@@ -21,11 +21,11 @@ from raftlog.machine.result import Kind, refusal
 from raftlog.node.client_requests import ClientRequests
 from raftlog.node.replica import Replica
 from raftlog.testing.client_link import SimDialer
-from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
 from statemachines.sql.transaction_steps import Step, Transaction
+from tests.raftlog.client.engine.support import OPTIONS, depose_unnoticed
 from tests.support.cluster import (
     client_of,
     cluster_test,
@@ -37,7 +37,6 @@ from tests.support.cluster import (
 )
 
 TRIP = 0.02
-OPTIONS = {"machine": KeyValue, "weather": NetworkConditions(delay=(10_000, 10_000))}
 
 
 async def trips(world, client):
@@ -61,15 +60,6 @@ async def reader_of(world, **options):
 def probed_hosts(world, client):
     streams = client._running_router()._probes._streams
     return [host for host in world.hosts if (each := streams.get(f"{host.name}:2")) and not each.has_ended]
-
-
-async def depose_unnoticed(world, loyal=()):
-    """Let the other nodes elect a leader, while the old leader and its `loyal` followers notice nothing."""
-    old, others = leader_of(world), [host for host in followers_of(world) if host not in loyal]
-    node_of(old).replica(0).raft.role._in_contact = lambda node: True
-    for each in (old, *loyal):
-        world.network.isolate(each.name, [host.name for host in others])
-    return await wait_for_leader(world, among=others)
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 4, 5])
