@@ -7,7 +7,7 @@ What decides is what each node knows at first hand: its snapshots, and its recor
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from raftlog.core.deployment import CodeReport, Evidence
+from raftlog.core.deployment import CodeReport, Evidence, Stage
 from raftlog.core.ids import Index, NodeId
 
 Reports = Mapping[NodeId, CodeReport]
@@ -51,6 +51,14 @@ def judge_replay(leader: NodeId, reports: Reports, voters: Collection[NodeId], a
             confirmers.append(node)
     is_proved = own.is_exact or own.results_verified_to >= applied
     return Verdict(successors, objectors, confirmers, [] if is_proved else sorted({*voters} - {*reports}))
+
+
+def can_do_without_helper(objectors: Collection[CodeReport]) -> bool:
+    """Return whether objectors that merely lack the old code can cross, from a snapshot that covers the others."""
+    able = [each for each in objectors if each.lacks_code and each.stage is not Stage.FAILED]
+    snapshot = max((evidence_in(each).state_verified_to for each in able), default=0)
+    known = (evidence_in(each) for each in objectors if each not in able)
+    return bool(able) and all(max(each.results_known_to, each.state_known_to) <= snapshot for each in known)
 
 
 def acknowledged_to(reports: Reports) -> Index:

@@ -33,6 +33,7 @@ from raftlog.node.deploying.evidence import (
     Verdict,
     acknowledged_to,
     best_witness,
+    can_do_without_helper,
     evidence_in,
     is_complete,
     judge_replay,
@@ -230,7 +231,7 @@ class Switching:
         if is_patient:
             return
         objectors = [reports[node] for node in verdict.objectors]
-        if objectors and all(each.lacks_code and each.stage is not Stage.FAILED for each in objectors):
+        if can_do_without_helper(objectors):
             self.is_outranked = True
             return
 

@@ -3,8 +3,10 @@
 from collections import Counter
 from random import Random
 
+import pytest
+
 from raftlog.core.deployment import CodeReport, Evidence, Stage
-from raftlog.node.deploying.evidence import acknowledged_to, is_complete, judge_replay
+from raftlog.node.deploying.evidence import acknowledged_to, can_do_without_helper, is_complete, judge_replay
 
 VOTERS, LAST = (1, 2, 3, 4), 6
 
@@ -53,3 +55,16 @@ def test_only_clean_stops_of_all_voters_limit_what_was_acknowledged():
     reports[4] = CodeReport(0, 1)  # of an earlier release
     assert acknowledged_to(reports) == 3
     assert [is_complete(reports, (1, 2, last)) for last in (2, 3, 4, 5)] == [True, False, False, False]
+
+
+@pytest.mark.parametrize(
+    "snapshot, stage, expected",
+    [(20, Stage.READY, True), (19, Stage.READY, False), (20, Stage.FAILED, False)],
+)
+def test_a_later_snapshot_settles_the_doubt_of_nodes_whose_replays_have_differed(snapshot, stage, expected):
+    stopped = Evidence(snapshot, snapshot, results_verified_to=snapshot, state_verified_to=snapshot)
+    returned = CodeReport(0, 1, stage=stage, has_state=False, lacks_code=True, evidence=stopped)
+    differed = CodeReport(0, 1, stage=Stage.PREPARING, has_state=False, evidence=Evidence(20, 20))
+    assert can_do_without_helper([differed, returned]) is expected
+    assert not can_do_without_helper([differed])
+    assert not can_do_without_helper([])
