@@ -13,7 +13,6 @@ of its next frame. For a moment, the other side then uses only pieces of the max
 
 import asyncio
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Final
 
 from raftlog.transport.client.frames import ClientFrame, decode_client_frame, encode_client_frame
@@ -36,8 +35,6 @@ _MAX_FRAME_BYTES: Final = TransportLimits().message_bytes
 """A larger frame is sent whole, so that the transport's own limit applies."""
 _ACKNOWLEDGE_SECONDS: Final = 0.1
 """The min interval between acknowledgements."""
-_HELLO_SECONDS: Final = 3.0
-"""How long a large frame waits for a new link's first response, which says whether the node accepts pieces."""
 
 _MORE, _LAST = b"\x7a", b"\x82\x01"
 _EMPTY: Final = _MORE + b"\x00"
@@ -157,11 +154,10 @@ class ClientEnd(_End):
         if len(frame) <= MAX_WHOLE_BYTES and not self._prefix:
             return await self._link.send(frame)
         if self._is_accepted is None and len(frame) > MAX_WHOLE_BYTES and self._purpose is Purpose.CALLS:
-            # Only a response says whether the node accepts pieces, so ping it.
+            # Only a response says whether the node accepts pieces, so ping it. The watchdog ends this wait.
+            # Sent whole, the frame could fill a tunnel's buffer, and make each following link look dead too.
             await self.send(encode_client_frame(ClientFrame(group=decode_client_frame(frame).group)))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_HELLO_SECONDS):
-                    await self._has_received.wait()
+            await self._has_received.wait()
         for message in self._messages(frame):
             await self._link.send(message)
         return None

@@ -11,6 +11,7 @@ import pytest
 
 from raftlog import CallFailed, Client
 from raftlog.client.engine.witnessed_reads import WitnessedReads
+from raftlog.core.versions import LEVEL
 from raftlog.machine.event import BEGINNING
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.server.services.client_stream import ClientStream
@@ -131,7 +132,9 @@ def test_calls_succeed_on_any_network_that_leaves_one_node(seed):
             assert default[0] <= 1.25 * ordinary[0]
             assert default[1] <= 1.25 * ordinary[1]
 
-    run_cluster(scenario, machine=KeyValue, nodes=random.choice((3, 5)), seed=seed, weather=STEADY)
+    run_cluster(
+        scenario, machine=KeyValue, nodes=random.choice((3, 5)), seed=seed, weather=STEADY, first_level=LEVEL
+    )
 
 
 @cluster_test(machine=KeyValue, weather=STEADY)
