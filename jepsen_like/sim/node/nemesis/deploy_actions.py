@@ -81,8 +81,7 @@ class DeployOperator:
         world = self._world
         for host in world.hosts:
             host.helper_latency = fault.helper_latency
-        if not fault.accepts:
-            await self._wait_until_protected(fault)
+        library = "" if fault.accepts else await self._wait_until_protected(fault)
         for host in world.targets(fault.nodes):
             host.has_old_code = False
         if fault.power_fails:
@@ -90,12 +89,12 @@ class DeployOperator:
         if fault.accepts:
             version = _Release(_NEXT_VERSION, _NEXT_VERSION, FIRST_VERSION)
             await self._roll_out(fault, version, version._replace(bits=0), accepts=True)
-            await self._wait_until_protected(fault)
+            library = await self._wait_until_protected(fault)
         edit = _EDIT if fault.edits else 0
-        old, new = _Release(edit, 0, FIRST_VERSION), _Release(edit, edit, fault.library or FIRST_VERSION)
+        old, new = _Release(edit, 0, FIRST_VERSION), _Release(edit, edit, library or FIRST_VERSION)
         await self._roll_out(fault, new, old)
         world.trace.count("event/code-switched")
-        if fault.library:
+        if library:
             world.trace.count("event/environment-switched")
         if fault.goes_back:
             await asyncio.sleep(_EDIT_SECONDS)
@@ -152,15 +151,21 @@ class DeployOperator:
         for host in world.hosts:
             host.has_old_code = True
 
-    async def _wait_until_protected(self, fault: Deploy) -> None:
-        """Wait until all logs name what the release changes. Until then, the release would change the past."""
+    async def _wait_until_protected(self, fault: Deploy) -> str:
+        """Wait until all logs name what the release changes. Until then, the release would change the past.
+
+        Return the library to install, or "". A member that cannot start keeps the logs from naming any library.
+        """
         world = self._world
         while not all(group.named_codes() for group in world.live_groups):  # noqa: ASYNC110 - no event
             await asyncio.sleep(_POLL / 1e6)
         if fault.library and world.plan.last_release:
-            while not self._is_environment_known():  # noqa: ASYNC110 - no event
+            while not self._is_environment_known():
+                if any(host.lost_reason and host.context.is_member(host.id) for host in world.hosts):
+                    return ""
                 await asyncio.sleep(_POLL / 1e6)
             await asyncio.sleep(_SYNC_SECONDS)
+        return fault.library
 
     def _is_environment_known(self) -> bool:
         """Return whether the status of every member names the environment, after an upgrade of raftlog."""
