@@ -92,6 +92,8 @@ class Switching:
         self._transfers = Counter[NodeId]()
         self._transfer_at: Micros = 0
         self._retry_at: Micros = 0
+        self._standby_retry_at: Micros = 0
+        """A standby retries sooner than `_retry_at`, because nothing is served meanwhile."""
         self._failures = self._timeouts = 0
         self.switch_index: Index = 0
         """The index of the last switch that this leader has appended."""
@@ -209,7 +211,7 @@ class Switching:
         membership = self._state.membership
         own, quorum = reports[self._state.node], membership.quorum
         runners = [node for node in quorum.voters if node in reports and _runs(reports[node])]
-        holders = [node for node in quorum.voters if node in reports and reports[node].has_state]
+        holders = self._holders(reports)
         # The leader has asked all peers, and needs their responses before it concludes anything.
         awaited = [peer.id for peer in self._raft.role.peers if not peer.silent and peer.id not in reports]
         is_patient = any(map(membership.may_vote, awaited))
@@ -251,8 +253,16 @@ class Switching:
         elif objectors or (verdict.absent and not self._needs_agreement):
             self.is_stuck, self.doubt = True, self._describe_doubt(verdict)
             self.waits_for = self._describe_remedy(verdict, best_witness(reports))
-        else:
+        elif now >= self._standby_retry_at:
             self._begin(candidate, reports, now, is_orphaned=is_orphaned)
+
+    def _holders(self, reports: Reports) -> list[NodeId]:
+        """Return the voters that follow the log with the code in force. A learner cannot lead to pass on its state."""
+        return [
+            node
+            for node in self._state.membership.quorum.voters
+            if node in reports and reports[node].has_state
+        ]
 
     def _has_quorum(self, candidate: Candidate) -> bool:
         return self._state.membership.quorum.agrees({*candidate.voters, *self._leaving}.__contains__)
@@ -383,9 +393,7 @@ class Switching:
                 self._is_handing_over = self.hand_over(crossed, now)
         elif not trying or not agrees(lambda node: node in trying or node in passive):
             self._abandon("too few nodes could take over the state", now)
-        elif own.has_state is crossing.is_orphaned or (
-            crossing.is_orphaned and any(report.has_state for report in reports.values())
-        ):
+        elif own.has_state is crossing.is_orphaned or (crossing.is_orphaned and self._holders(reports)):
             self._abandon("the nodes that run the old code have changed", now)
         elif now >= self._deadline and (
             own.stage is Stage.RUNS or any(_runs(each) for each in reports.values())
@@ -414,6 +422,7 @@ class Switching:
     def _abandon(self, reason: str, now: Micros) -> None:
         delay = min(_FIRST_RETRY << min(self._failures, 10), _MAX_RETRY)
         self._failures, self._retry_at = self._failures + 1, now + delay
+        self._standby_retry_at = now + self._state.settings.heartbeat
         self.waits_for = f"another attempt, since {reason}"
         self._on_event(f"the old code stays in force for now, because {reason}", WARNING)
         self.end()

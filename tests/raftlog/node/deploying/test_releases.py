@@ -421,6 +421,25 @@ async def test_a_shard_that_has_inherited_an_environment_deploys_at_its_earlier_
     await world.stop()
 
 
+@shop_test(non_members=1)
+async def test_a_learner_with_the_old_release_does_not_hold_up_voters_without_the_old_code(world):
+    *voters, learner = world.hosts
+    await place(world, 1)
+    changes = [AddLearner(as_member(learner))]
+    await node_of(leader_of(world)).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await learner.bootstrap(world.membership)
+    await learner.start()
+    await wait_until_ready(learner)
+    await asyncio.gather(*(host.stop() for host in voters))
+    world.machine = Edited
+    for host in voters:
+        host.codes.stored.clear()
+        await start(host, 2)
+    with patch.object(Switching, "_abandon", side_effect=AssertionError):
+        await wait_until_in_force(*voters)
+    assert (await place(world, 2), await totals(world)) == (2, {1: 1, 2: 2})
+
+
 async def form(cluster, level=LEVEL):
     """Return a cluster whose hosts have had different libraries from the beginning."""
     await cluster.stop()
