@@ -93,7 +93,7 @@ def due_step(leader, crossing, voters, reports, now):
         if having(reports, stage=Stage.RUNS) & {*leader.state.membership.voters}:
             return "abandon"
     if crossing.is_orphaned:
-        supporters, is_valid = set(votes), not having(reports, has_state=True)
+        supporters, is_valid = set(votes), not having(reports, has_state=True) & {1, *leader.voters}
     else:
         supporters, is_valid, able = outdated, reports[1].has_state, able - outdated
     if crossed and leader.is_quorum(crossed | supporters):
