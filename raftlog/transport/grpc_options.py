@@ -12,7 +12,7 @@ _KEEPALIVE_TIMEOUT_MS = 2_500
 _PING_TIMEOUT_MS = 5_000
 _CLIENT_KEEPALIVE_MS = 20_000
 _BUFFERED_KEEPALIVES = 6
-"""For how many such intervals a ping may wait behind the data that tunnels and proxies buffer on a slow link."""
+"""The ping timeout in keepalive intervals. On a slow link, a ping waits behind the data that tunnels buffer."""
 _CONNECT_TIMEOUT_MS = 1_000
 _RECONNECT_MS = 250
 _RESOLVE_MS = 1_000

@@ -118,7 +118,7 @@ class Connection:
         self._awaited = ""
         """The address that the picker has named last, unless its failure is recorded."""
         self._avoid_until: dict[str, float] = {}
-        """For each address that failed to connect, the time until which no hint makes the engine dial it again."""
+        """The time until which leader hints are ignored, by the address that has failed to connect."""
         self._suspect = "", 0.0
         """The address of the last link that broke, and until when redirects to it are ignored."""
         self.address = ""

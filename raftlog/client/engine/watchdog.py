@@ -12,7 +12,7 @@ _MIN_PAUSE: Final = 0.001
 
 
 class Verdict(NamedTuple):
-    """What to do about a link now."""
+    """The result of a watchdog's check: whether to ping, doubt or give up a link."""
 
     pause: float
     """The seconds until the next check."""
@@ -22,7 +22,7 @@ class Verdict(NamedTuple):
     is_stalled: bool = False
     """Whether commands wait and the node applies nothing. It may have lost its followers, even if it responds."""
     silent_seconds: float = 0.0
-    """For how long the node has been silent, if the link must be given up; otherwise 0."""
+    """The seconds of the node's silence if the link must be given up; otherwise 0."""
 
 
 class Watchdog:

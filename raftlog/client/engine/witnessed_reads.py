@@ -48,7 +48,7 @@ _NEGLIGIBLE_WAIT = 0.1
 _LATE_FACTOR, _JITTER_SECONDS = 1.15, 0.0005
 """A round is late if it exceeds the time of an ordinary read by this factor, and also by this time."""
 _LATE_PENALTY = 16
-"""What a late round adds to `Choice.penalty`. A fast round takes 1 off, so fewer than 6 % of the rounds may be late."""
+"""The penalty for a late round. A fast round subtracts 1, so fewer than 6 % of the rounds may be late."""
 _MAX_PENALTY = 3 * _LATE_PENALTY
 _SAMPLE_ROUNDS, _SAMPLE_SECONDS = 4, 0.5
 """After this many rounds whose results have waited, and at most this often, the next read is an ordinary read."""

@@ -43,7 +43,7 @@ _LENGTH_BYTES: Final = 3
 
 
 class Progress:
-    """When a link has last shown life. The times are those of the event loop."""
+    """The event loop times at which data last arrived on a link, for telling a slow link from a dead one."""
 
     __slots__ = ("at", "patience", "piece_at")
 
@@ -74,7 +74,7 @@ class _End:
         self._is_transferring = False
         """Whether the last message was an acknowledgement, or a piece after which another follows."""
         self._prefix = _EMPTY
-        """What the next frame is prefixed with."""
+        """The marker that precedes the next frame: `_EMPTY` on a new link, `_FAST`, or nothing."""
         self._counted_since, self._counted_bytes = float("-inf"), 0
         self._fast_until = float("-inf")
         """Until when the other end is known to receive quickly."""
