@@ -21,12 +21,18 @@ class EventLog:
     """The `OnEvent` of one process."""
 
     def __init__(
-        self, context: NodeTierContext, name: str, on_poison: OnPoison, on_replay_alarm: Callable[[], None]
+        self,
+        context: NodeTierContext,
+        name: str,
+        on_poison: OnPoison,
+        on_replay_alarm: Callable[[], None],
+        is_removed_and_changed: Callable[[], bool],
     ) -> None:
         self._context = context
         self._name = name
         self._on_poison = on_poison
         self._on_replay_alarm = on_replay_alarm
+        self._is_removed_and_changed = is_removed_and_changed
 
     def __call__(self, text: str, fields: Mapping[str, object]) -> None:
         group = cast(GroupId, fields.get("group", META_GROUP))
@@ -60,6 +66,8 @@ class EventLog:
                     context.fail_run(Violation("I5", problem))
             case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:
                 may_differ = context.diverged or self._name in context.groups[group].machines.overruled_by
+                # A removed node may have missed the entry that names the environment of its commands.
+                may_differ = may_differ or self._is_removed_and_changed()
                 if not (may_differ if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
                     context.fail_run(Violation("I5", f"{self._name} raises a false alarm: {text}"))
                 context.trace.count(f"event/{kind}")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from typing import Any
 
+from jepsen_like.sim.machines.library import FIRST_VERSION
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.images import content_of
 from jepsen_like.sim.node.hosts.directory import apply_decisions, fixed_id_clock, join
@@ -41,7 +42,9 @@ class Process:
         """Prepare a process on `host`."""
         self._host = host
         self._context = host.context
-        self._events = EventLog(host.context, host.name, on_poison, self._accept_replay_soon)
+        self._events = EventLog(
+            host.context, host.name, on_poison, self._accept_replay_soon, self._is_removed_and_changed
+        )
         self._ports: HostPorts | None = None
         self._node: ObservedNode | None = None
         self._set_aside: set[str] = set()
@@ -159,6 +162,10 @@ class Process:
             **arguments,
         )
         return self._node
+
+    def _is_removed_and_changed(self) -> bool:
+        """Return whether the host has another library than at first, and its node is no member any more."""
+        return self._host.library != FIRST_VERSION and not self._context.is_member(self._host.id)
 
     def _accept_replay_soon(self) -> None:
         def accept() -> None:
