@@ -138,6 +138,8 @@ class Switch(Record, frozen=True, tag=1):
 
     code: Code
     names: StoredNames = ()
+    replayed: Marked | None = None
+    """If `code` has run commands in place of the old code: the digests at the mark, as `code` holds the state."""
 
 
 class Deployment(msgspec.Struct, frozen=True, array_like=True):

@@ -354,7 +354,7 @@ class Applier:
         assert entry.term >= self.applied.term, f"the term falls from {self.applied} to {entry.id}"
         assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
         if entry.kind is EntryKind.NO_OP or not self.gate.has_own_state:
-            self.gate.admit(entry, self._decode(record_in, entry), self.digest)
+            self.gate.admit(entry, self._decode(record_in, entry), self.digest, runner.machine)
         self._clock.advance(
             entry, self.applied, entry.log_time - self.log_time, self.migrations.versions.level
         )

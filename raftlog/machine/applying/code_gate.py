@@ -76,12 +76,13 @@ class CodeGate:
         if self.deployment is not None and self.deployment.since > index:
             self.deployment = msgspec.structs.replace(self.deployment, since=index)
 
-    def admit(self, entry: Entry, record: Record | None, digest: int) -> None:
+    def admit(self, entry: Entry, record: Record | None, digest: int, machine: StateMachine) -> None:
         """Adopt what an entry changes, given the running digest before it. Raises OtherCode or ReplayDiffers."""
         if record is not None:
             self._check_digests(entry.index, record, digest)
         deployment = self.deployment
         if isinstance(record, Switch):
+            self._check_replayed(entry.index, record, digest, machine)
             deployment = deployment_after(deployment, entry, record)
         elif record is not None and deployment is not None:
             deployment = msgspec.structs.replace(deployment, surroundings=record.surroundings)
@@ -104,6 +105,15 @@ class CodeGate:
         own = Marked(index - 1, digest) if self.marked is None else self.marked
         if own.difference(logged):
             raise ReplayDiffers(index, record, own)
+
+    def _check_replayed(self, index: Index, switch: Switch, digest: int, machine: StateMachine) -> None:
+        """Refuse a state that the old code has computed, if the new code has computed another one in its place."""
+        logged = switch.replayed
+        if logged is None or logged.index <= self.checks_digests_after or not self.code.may_run(switch.code):
+            return
+        own = Marked(logged.index, digest, digest_for_mark(machine)(), serializer_of(self._newest))
+        if own.difference(logged):
+            raise ReplayDiffers(index, Record(logged, switch.surroundings), own)
 
     def _set_deployment(self, deployment: Deployment | None) -> None:
         self.deployment = deployment

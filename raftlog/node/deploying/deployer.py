@@ -134,12 +134,13 @@ class Deployer:
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
         marked = None if crossing is None else crossing.marked
+        replayed = None
         if crossing is not None and marked is None and self.standby is not None:
-            marked = self.standby.crossed_results
+            marked, replayed = self.standby.crossed_results, self.standby.replayed
         newest, catalog = self._applier.class_versions.newest, self._state.membership.calls
         before = self.deployment or self._inherited
         names = (*stored_names(newest), *call_history(newest, code, before, catalog)) if code.id else ()
-        return encode_record(Switch(marked, self.marks.surroundings, code, names))
+        return encode_record(Switch(marked, self.marks.surroundings, code, names, replayed))
 
     # -- standing by
 
@@ -226,9 +227,9 @@ class Deployer:
         if standby is not None and standby.stage is Stage.FAILED:
             self._accepts_replay |= standby.has_unproved_replay
             self._accepts_loss |= not standby.has_unproved_replay
-            self._last_standby = None
-            self._replica.rebuild()
-            return [standby.problem.partition(". ")[0]]
+            accepted = standby.problem.partition(". ")[0]
+            standby.accept()
+            return [accepted]
         if switching is not None and switching.doubt:
             switching.accepts_doubt = True
             return [switching.doubt]

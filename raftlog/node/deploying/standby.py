@@ -167,6 +167,8 @@ class Standby:
         """Whether the node leads, or its leader has said which code is in force."""
         self.stage = Stage.PREPARING
         self.crossed: EntryId | None = None
+        self.replayed: Marked | None = None
+        """The digests of the state that has crossed, if the own class has run commands for it without proof."""
         self.cannot_cross: EntryId | None = None
         self.crossing_time: Micros = 0
         self.why_no_state = ""
@@ -181,6 +183,8 @@ class Standby:
         self.has_unproved_replay = False
         """Whether the standby has failed because of a replay with its own class, and not because of a loss."""
         self._drops_helper = False
+        self._has_stood_in = False
+        """Whether the base includes such commands."""
         self._has_deferred = False
         """Whether the standby has once left a crossing without the old code to a node that knows more."""
         self._dropped = ""
@@ -251,6 +255,16 @@ class Standby:
         if self.has_unproved_replay:
             self.stage, self._failure, self.has_unproved_replay = Stage.PREPARING, "", False
 
+    def accept(self) -> None:
+        """Prepare again, in spite of the failure. A new helper would make other nodes withdraw their failures."""
+        if self.has_unproved_replay:
+            self._accepts_replay = True
+        else:
+            self._takeover = TakeoverCheck(self._replica, accepts_loss=True)
+        self.stage, self._failure, self.has_unproved_replay = Stage.PREPARING, "", False
+        self.cannot_cross = None
+        self._context.schedule_full_run()
+
     def drop_helper(self) -> None:
         """End the helper, whose replay must not decide a crossing."""
         self._drops_helper = True
@@ -272,7 +286,7 @@ class Standby:
         )
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
         self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
-        self._witness = earlier._witness
+        self._witness, self._has_stood_in = earlier._witness, earlier._has_stood_in
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -362,6 +376,11 @@ class Standby:
         if replay.index > self._base_index:
             if not replay.is_reliable:
                 raise _Unproved(_UNPROVED)
+            switch = await self._switch_after(replay.index)
+            if switch is not None and switch.replayed is not None and switch.replayed.state is None:
+                raise _Unproved(
+                    "new code has run some of its commands, and no digest shows with what outcome"
+                )
             await self._store(replay)
         if await self._take_own_turn():
             return None
@@ -594,6 +613,7 @@ class Standby:
             ):
                 self.cannot_cross = crossing.at
                 return
+            self._has_stood_in |= not replay.is_reliable
             await self._cross(crossing, replay)
         except OldCodeUnusable as error:
             self.cannot_cross, self.stage, self.has_unproved_replay = crossing.at, Stage.FAILED, True
@@ -687,6 +707,7 @@ class Standby:
                 self._dropped = await self._takeover.keep_dropped(taken, old)
                 if self._dropped:
                     self._on_event(self._dropped, WARNING)
+                self.replayed = await self._takeover.digests_of(taken.state) if self._has_stood_in else None
                 self.crossed, self._crossed_state = crossing.at, taken.state
         except _Unproved:
             raise  # a snapshot of the leader's may yet come in time
@@ -791,7 +812,10 @@ class Standby:
         return EntryId(self._state.log.term_at(index) or 0, index)
 
     async def _code_after(self, index: Index) -> Code | None:
-        """Return the code that the entry after `index` names, if that entry is in the log and is a switch."""
+        return None if (switch := await self._switch_after(index)) is None else switch.code
+
+    async def _switch_after(self, index: Index) -> Switch | None:
+        """Return the entry after `index`, if that entry is in the log and is a switch."""
         log, wal = self._state.log, self._context.wal
         if log.last.index <= index:
             return None
@@ -800,7 +824,7 @@ class Standby:
             entries = entries or await wal.read(self._applier.group, index + 1, index + 1, max_bytes=1)
         except LogDamaged:
             return None  # the apply queue meets the damage too, and has it repaired
-        return record.code if isinstance(record := record_in(entries[0]), Switch) else None
+        return record if isinstance(record := record_in(entries[0]), Switch) else None
 
     async def _wait(self) -> None:
         await self._changed.wait()

@@ -4,6 +4,10 @@ from collections.abc import AsyncIterator
 from functools import partial
 from typing import Final
 
+from raftlog.core.deployment import Marked
+from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.state_parts import digest_for_mark
+from raftlog.machine.code.sources import serializer_of
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
@@ -36,6 +40,14 @@ class TakeoverCheck:
                 approval = self._applier.gate.code.id_of_all_hosts
                 reason += f". If that is intended, start the nodes with --accept-code {approval}"
             raise Rejected(f"{reason} ({MANUAL})") from error
+
+    async def digests_of(self, state: RestoredState) -> Marked:
+        """Return the digests of a state that the node's class has restored, and that is not in use yet."""
+        isolated = self._applier.run_isolated
+        digest = await self._context.offload.run(lambda: isolated(isolated(digest_for_mark, state.machine)))
+        return Marked(
+            state.at.index, state.digest, digest, serializer_of(self._applier.class_versions.newest)
+        )
 
     async def keep_dropped(self, taken: TakenOver, old: Manifest) -> str:
         """Store what the class has dropped from the snapshot `old`, and return a warning; "" if it drops nothing."""

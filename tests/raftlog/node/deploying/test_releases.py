@@ -308,6 +308,61 @@ async def test_a_switch_after_a_replay_with_the_new_code_records_the_results(wor
     assert record_in(entry).marked == Marked(since - 1, crossed.digest)
 
 
+@pytest.mark.parametrize("first", [0, -1], ids=["follower", "leader"])
+@pytest.mark.parametrize("pause", [0.002, 0.005, 0.02, 0.3])
+@shop_test()
+async def test_one_acceptance_is_enough_however_slowly_it_reaches_the_nodes(world, first, pause):
+    await place(world, 1)
+    await wait_for_equal_states(world)
+    await asyncio.gather(*(stop(host, "kill") for host in world.hosts))
+    for host in world.hosts:
+        await start(host, 2)
+    await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 30)
+    hosts = leader_last(world)
+    RATE.set(2)
+    for host in (hosts.pop(first), hosts[0]):
+        assert node_of(host).replica(0).accept_replay()
+        await asyncio.sleep(pause)
+    await wait_until_in_force(*world.hosts)
+    assert await totals(world) == {1: 2}
+
+
+class DoublingShop(Shop):
+    name = "Shop"
+
+    @command
+    def place_quietly(self, id: int) -> None:
+        self.totals[id] = 2
+
+
+class DoublingSelfSaving(DoublingShop, SelfSaving):
+    name = "SelfSaving"
+
+
+@pytest.mark.parametrize("how", ["kill", "clean"])
+@pytest.mark.parametrize("old, new", [(Shop, DoublingShop), (SelfSaving, DoublingSelfSaving)])
+def test_a_late_node_does_not_keep_what_the_old_code_gives_if_new_code_has_run_in_its_place(old, new, how):
+    async def scenario(world):
+        late, *others = leader_last(world)
+        await place(world, 1, Shop.place_quietly)
+        await asyncio.sleep(1)
+        await (late.stop() if how == "clean" else stop(late, "kill"))
+        await asyncio.gather(*(stop(host, "kill") for host in others))
+        world.machine = new
+        for host in others:
+            host.codes.stored.clear()
+            await start(host, 1)
+        await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in others), 30)
+        for host in others:
+            node_of(host).replica(0).accept_replay()
+        assert await totals(world) == {1: 2}
+        await start(late, 1)
+        await until(lambda: node_of(late).replica(0).state.may.query, 30)
+        assert machine_of(late).totals == {1: 2}
+
+    _run_shop(scenario, old)
+
+
 @shop_test()
 async def test_a_helper_in_its_own_environment_needs_no_absent_node(world):
     canary, second, leader = leader_last(world)
