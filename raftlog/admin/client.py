@@ -115,7 +115,13 @@ class Operator:
         await self.call(address, methods.INITIALISE, methods.Initialise(cluster, membership))
 
     async def snapshot(
-        self, address: str, group: GroupId, *, covers: Index = 0, linearizable: bool = False
+        self,
+        address: str,
+        group: GroupId,
+        *,
+        covers: Index = 0,
+        linearizable: bool = False,
+        stays: bool = False,
     ) -> SnapshotProgress:
         """Ask a node to take a snapshot, and return the progress. Repeat the request until the progress is `done`.
 
@@ -124,12 +130,15 @@ class Operator:
             group: the group to take a snapshot of.
             covers: the index that the snapshot must reach. 0 means the applied index, which the response reports.
             linearizable: if `covers` is 0, include every write that any node acknowledged before this call.
+            stays: whether the caller will not download the snapshot, which spares the node an export of its tables.
 
         Raises:
             Unreachable: the node did not respond.
             Refused: the node has no such group or is not initialised, or no leader can confirm a linearizable index.
         """
-        return await self.call(address, methods.SNAPSHOT, methods.Snapshot(group, covers, linearizable))
+        return await self.call(
+            address, methods.SNAPSHOT, methods.Snapshot(group, covers, linearizable, stays)
+        )
 
     async def begin_checkpoint(self, address: str, group: GroupId) -> BegunCheckpoint:
         """Make a state machine and its attached groups take snapshots that match each other.

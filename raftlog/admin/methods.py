@@ -158,6 +158,7 @@ class Snapshot(NamedTuple):
     group: GroupId
     covers: Index
     linearizable: bool
+    stays: bool = False
 
 
 class ReadSnapshot(NamedTuple):

@@ -20,6 +20,8 @@ _POLL_SECONDS = 0.1
 _RETRY_SECONDS = 0.5
 _PIECE_TRIES = 5
 _MAX_HEAD_BYTES = 8 << 20
+STILL_EXPORTING = "it is still exporting the rows"
+"""How a node says that it has a snapshot, but needs more time for the copy without the files of tables."""
 WRITING_STALL_SECONDS = 3_600.0
 """How long a snapshot may be in progress without growing: a worker process replays the log before it writes."""
 
@@ -28,7 +30,13 @@ class Snapshotter(Protocol):
     """A client that can request snapshots: an `Operator`, or its stand-in in simulations."""
 
     async def snapshot(
-        self, address: str, group: GroupId, *, covers: Index = 0, linearizable: bool = False
+        self,
+        address: str,
+        group: GroupId,
+        *,
+        covers: Index = 0,
+        linearizable: bool = False,
+        stays: bool = False,
     ) -> SnapshotProgress:
         """Ask a node to take a snapshot, and return the progress, like `Operator.snapshot`."""
         ...
@@ -98,7 +106,10 @@ async def take_snapshot(
             done = "made no progress with a" if reply.writing else "begun no"
             raise NoSnapshot(f"{address} has {done} snapshot of group {group} in {timeout:g} s{why}")
         await asyncio.sleep(_POLL_SECONDS)
-        previous, reply = reply, await operator.snapshot(address, group, covers=reply.covers)
+        previous, reply = (
+            reply,
+            await operator.snapshot(address, group, covers=reply.covers, stays=not (covers or linearizable)),
+        )
 
 
 async def fetch_manifest(

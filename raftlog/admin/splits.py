@@ -16,7 +16,7 @@ from raftlog.admin.split_trials import ClusterUsage, ask_all_nodes
 from raftlog.admin.values import DividedParent, SplitStatus
 from raftlog.core.ids import GroupId
 from raftlog.core.placement import tolerated_failures
-from raftlog.core.split import KEEP_PARENTS
+from raftlog.core.split import KEEP_PARENTS, PREPARING
 from raftlog.util.event_loop import ungrouped
 from raftlog.util.units import format_size
 
@@ -251,11 +251,13 @@ async def run_split(
             asked, reason = members, str(error)
         else:
             asked = Members(members.operator, [view.address])  # a hung follower would delay every poll
-            done = split.done
+            done, earlier = split.done, split.problem
             if view.list_changes >= split.list_changes:  # a new leader may have yet to apply the last step
                 split = _find(view.splits, split)
             # Each new attempt clears the recorded problem, but only a divided parent shows that it is solved.
             reason = problem = split.problem or (problem if split.done == done else "")
+            if problem.startswith(PREPARING):  # a problem only if it stays the same
+                reason, problem = problem if problem == earlier else "", ""
         if not reason or split.state == "finished":
             healthy_at = now()
         elif now() - healthy_at >= patience:

@@ -11,7 +11,7 @@ raises is no evidence either way, and is reported as such.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -32,7 +32,7 @@ from raftlog.core.entry import Command, encode_commands
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.dividing.children import ChildState, Division
-from raftlog.machine.dividing.workspace import Workspace
+from raftlog.machine.dividing.workspace import Pieces, Workspace
 from raftlog.machine.division import (
     NotDivisible,
     attributes_marked,
@@ -399,7 +399,7 @@ class _DryRun:
 
     def _try_calls(
         self,
-        pieces: Collection[bytes],
+        pieces: Pieces,
         states: Mapping[GroupId, ChildState],
         bodies: Sequence[bytes],
         *,

@@ -2,7 +2,7 @@
 
 Three kinds of no-op carry this. A *switch* names the code of all later entries. A *mark* makes replicas digest their
 state. A *record* follows a mark, and holds the digests on which the replicas agreed. Entries and messages name code
-by hashes, and never contain any.
+by hashes, and never contain any. A fourth kind limits the size of tables, until the next such entry or switch.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -19,6 +19,8 @@ MARK: Final = b"mark state"
 """The payload of a mark."""
 _LOGGED: Final = b"code:"
 """The prefix of a switch's or a record's payload. `NEW_HISTORY` may precede it."""
+_TABLE_LIMIT: Final = b"table limit:"
+"""The prefix of a payload that limits the size of tables. Decimal digits follow."""
 RELEASE: Final = "the release"
 """The item of an environment that holds the value of `--release`. It never belongs to a host."""
 FILE_PREFIX: Final = "the file "
@@ -155,6 +157,8 @@ class Deployment(msgspec.Struct, frozen=True, array_like=True):
     number: int = 1
     """The count of switches so far."""
     names: StoredNames = ()
+    table_limit: int = 0
+    """The bytes beyond which no command may grow the tables, because the disks are nearly full; 0 for no limit."""
 
 
 def deployment_after(before: Deployment | None, entry: Entry, switch: Switch) -> Deployment:
@@ -174,6 +178,17 @@ def record_in(entry: Entry) -> Record | None:
         return None
     payload = entry.payload.removeprefix(NEW_HISTORY)
     return _decode_record(payload[len(_LOGGED) :]) if payload.startswith(_LOGGED) else None
+
+
+def encode_table_limit(limit: int) -> bytes:
+    """Return the payload that sets `Deployment.table_limit`."""
+    return b"%s%d" % (_TABLE_LIMIT, limit)
+
+
+def table_limit_in(entry: Entry) -> int | None:
+    """Return the limit that an entry sets, or None for any other entry."""
+    digits = entry.payload.removeprefix(_TABLE_LIMIT) if entry.kind is EntryKind.NO_OP else b""
+    return int(digits) if digits.isdigit() and entry.payload.startswith(_TABLE_LIMIT) else None
 
 
 _decode_record = msgspec.msgpack.Decoder(Record | Switch).decode
@@ -247,6 +262,8 @@ class CodeReport(msgspec.Struct, frozen=True):
     """A hash of the node's `Surroundings`, in an introduction."""
     evidence: Evidence | None = None
     """None from a node that runs the code in force, and from release 0.5.0."""
+    table_limit: int = 0
+    """The bytes of tables that the node's disk has space for, if that is scarce."""
 
 
 class Crossing(msgspec.Struct, frozen=True):

@@ -14,6 +14,7 @@ derives each group's role from these records.
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 import msgspec
 
@@ -137,6 +138,12 @@ class ParentReport(msgspec.Struct, frozen=True):
     """The index after which the node keeps the log for archives, if it does."""
     has_other_class: bool = False
     """Whether the `obstacle` is the node's class. A node reports that even without a replica, because it routes."""
+    preparing: str = ""
+    """How far the replica has divided its tables ahead of time, while an attempt should wait for that."""
+
+
+PREPARING: Final = "nodes divide the tables ahead of the pause"
+"""How `Split.problem` begins if it only reports progress."""
 
 
 def replacing_split(splits: Iterable[Split], group: GroupId) -> Split | None:

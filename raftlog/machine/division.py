@@ -17,7 +17,13 @@ from raftlog.machine.saving.attributes import saved_type
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import ShardKey, is_key_type, shard_of_key
-from raftlog.machine.state_kinds import access_to, table_names, unwrapped_class, unwrapped_machine
+from raftlog.machine.state_kinds import (
+    Preparation,
+    access_to,
+    table_names,
+    unwrapped_class,
+    unwrapped_machine,
+)
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.machine.values.nodes import children, unwrapped
@@ -51,6 +57,12 @@ class Owns:
 
     def __call__(self, key: ShardKey) -> bool:
         return shard_of_key(key, self._shards) in self._kept
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Owns) and vars(self) == vars(other)
+
+    def __hash__(self) -> int:
+        return hash((self._shards, frozenset(self._kept)))
 
 
 def shard_of_entry(key: Any, shards: int) -> int:
@@ -123,11 +135,11 @@ def keep_keys(machine: StateMachine, owns: Owns) -> None:
         )
 
 
-def skip_foreign_rows(owns: Owns, machine: StateMachine) -> None:
+def skip_foreign_rows(owns: Owns, machine: StateMachine, preparation: Preparation | None = None) -> None:
     """Let a new instance skip the rows that `keep_keys` will remove when it restores. This only saves time and disk."""
     kind = unwrapped_class(type(machine))
     if table_names(kind) and not why_not_divisible(kind):
-        access_to(machine).filter_restored_rows(attributes_marked(kind, ByKey), owns)
+        access_to(machine).filter_restored_rows(attributes_marked(kind, ByKey), owns, preparation)
 
 
 def _keep_entries(machine: StateMachine, names: list[str], owns: Owns) -> None:

@@ -1,15 +1,18 @@
 """The one interface to the four kinds of state: attributes, tables, a class's own snapshot, and files.
 
 Code outside `raftlog.machine` never asks for the kind. It asks `traits_of` a class for the property that it needs, and
-uses an instance through `access_to`. The kinds overlap: an atomic class has attributes, and its tables are in a file.
+uses an instance through `access_to`. The kinds overlap: an atomic class has attributes, and its tables are in files.
 """
 
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
 from functools import lru_cache
+from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.protocols import KeepsFiles, SharesFiles
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
 
@@ -31,6 +34,9 @@ class StateTraits:
         """Whether snapshots must be spaced out, because the node itself writes them, however large they are."""
         self.copies_need_disk = bool(tables)
         """Whether the copies for a split or a check need a scratch folder."""
+        self.shares_rows = bool(tables)
+        """Whether snapshots share the files of tables, which also hold rows that the state no longer has."""
+        self.shares_own_files = hasattr(machine, SharesFiles.write_shared.__name__)
         self.saves_every_attribute = saving is not None
         self.saving_advice = (
             "store it in the database or topics" if has_files else "annotate it in the class body"
@@ -56,6 +62,16 @@ class StateTraits:
 
 
 traits_of: Callable[[type[StateMachine]], StateTraits] = lru_cache(maxsize=256)(StateTraits)
+
+
+@dataclass
+class Preparation:
+    """The tables that earlier divisions of a state have made, which a later division only brings up to date."""
+
+    folder: Path | None
+    on_progress: Callable[[str, float], None]
+    """Gets a table's name and the share of its rows that is divided. It may raise LocalFailure to end the work."""
+    tables: dict[Hashable, Any] = field(default_factory=dict)
 
 
 class StateAccess:
@@ -125,6 +141,11 @@ class StateAccess:
         """Why the state must be rebuilt, whichever thread has noticed that; empty if the state is sound."""
         return ""
 
+    @property
+    def replay_cost(self) -> int:
+        """The work on tables since this instance was created, in bytes of log that take about as long to replay."""
+        return 0
+
     def table_sizes(self) -> dict[str, tuple[int, int]]:
         """Return the rows and bytes of each table."""
         return {}
@@ -146,18 +167,25 @@ class StateAccess:
     def keep_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
         """Remove the rows whose shard keys `owns` denies."""
 
-    def filter_restored_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
+    def filter_restored_rows(
+        self, names: Collection[str], owns: Callable[[Any], bool], preparation: Preparation | None = None
+    ) -> None:
         """Let the next restore skip the rows whose shard keys `owns` denies."""
 
     def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> "dict[str, MisplacedRows]":
         """Return a watcher of each table's keys, which begins to watch at the first call."""
         return {}
 
-    # -- releasing
+    # -- snapshots that share the files of tables
 
-    def view_releaser(self, view: object) -> Callable[[], None] | None:
-        """Return the function to call if a captured view is not written to its end, unless dropping it is enough."""
+    def pieces_with_files(self, view: object) -> Iterator[bytes | SharedFile] | None:
+        """Serialize a captured view with references to the files of its tables. Return None if it has no such files."""
         return None
+
+    def expect_own_snapshot(self) -> None:
+        """Let the next restore take the rows as they are, because this very code has written them."""
+
+    # -- releasing
 
     def release(self) -> None:
         """Free the disk space of a replaced state now. A reference cycle could keep it on a full disk for ever.
@@ -195,7 +223,7 @@ class MisplacedRows(Protocol):
 
 def access_to(machine: StateMachine) -> StateAccess:
     """Return the access to an instance's state."""
-    # The serializer names the implementation, so that other classes need not import SQLite.
+    # The serializer names the implementation, so that other classes need not import it.
     saving = getattr(unwrapped_class(type(machine)), "_state", None)
     access: type[StateAccess] = getattr(saving, "access", StateAccess)
     return access(machine)

@@ -85,6 +85,7 @@ class Context:
         "level",
         "log_time",
         "ordinal",
+        "table_limit",
         "timer_changes",
         "undo",
         "version",
@@ -132,6 +133,8 @@ class Context:
         """Whether a node sent the command for someone else. Set by the node; commands read `has_own_session`."""
         self.level = level
         """The feature level of raftlog that is in force at this place in the log."""
+        self.table_limit = 0
+        """The bytes beyond which this command must not grow the tables, because disks are nearly full; 0 if none."""
         self._random: Random | None = None
         self._seeded_for = -1
         self._outlet = outlet

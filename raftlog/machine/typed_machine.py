@@ -369,7 +369,7 @@ class Machine(StateMachine):
         """Restore the annotated attributes. Attributes that the snapshot lacks keep their initial values."""
         has_tables, chunks = detect_tables(chunks)
         if has_tables and not self._raftlog_atomic:
-            from raftlog.machine.atomic.state import with_tables_as_dicts
+            from raftlog.machine.atomic.table_stream import with_tables_as_dicts
 
             chunks = with_tables_as_dicts(chunks, self._attributes.saved_types)
         self._attributes.restore(self, chunks)

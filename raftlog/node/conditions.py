@@ -69,6 +69,7 @@ class Notice(StrEnum):
     HOST_DIFFERS = auto()
     LARGE_ATTRIBUTE = auto()
     STATE_UNVERIFIED = auto()
+    TABLES_NEED_SPACE = auto()
     TABLES_REBUILT = auto()
     TIMER_FAILED = auto()
     VALUES_DROPPED = auto()

@@ -48,6 +48,8 @@ class NodeContext(Protocol):
     """Returns the index after which an archive still needs a group's log, or None if no archive does."""
     surroundings: Callable[[type], Mapping[str, str]]
     """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
+    free_bytes: Callable[[], int | None]
+    """Returns the free disk space, or None if that is unknown."""
     codes: Codes
     """Identifies classes, and runs earlier code."""
     explains_faults: bool
@@ -73,6 +75,10 @@ class NodeContext(Protocol):
     @property
     def runs_state_machine_code(self) -> bool:
         """Whether a command or query of any group is running concurrently with the event loop."""
+        ...
+
+    def table_needs(self) -> list[tuple[int, int]]:
+        """Return the bytes of each replica's tables, and the free disk space that those need."""
         ...
 
     def count_crossings(self) -> int:
@@ -130,6 +136,8 @@ class GroupContext:
         self.restored_states = node.restored_states
         self.archived = node.archived
         self.surroundings = node.surroundings
+        self.free_bytes = node.free_bytes
+        self.table_needs = node.table_needs
         self.codes = node.codes
         self.explains_faults = node.explains_faults
         self.has_access_list = node.has_access_list

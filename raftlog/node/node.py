@@ -224,6 +224,7 @@ class Node:
         self.snapshot_builder = snapshot_builder
         self.copies = copies
         self.scratch = scratch
+        self.free_bytes = free_bytes
         archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
         self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
         self.surroundings = surroundings
@@ -515,10 +516,18 @@ class Node:
         self.scheduler.schedule_full(group)
         return answer
 
-    def snapshot_soon(self, group: GroupId, covers: Index) -> SnapshotAttempts:
-        """Request a snapshot that includes the index `covers`, unless one exists, and return the progress."""
-        schedule, newest = self._replicas[group].snapshot_schedule, self.snapshot_to_copy(group)
-        if (newest is None or newest.meta.last.index < covers) and not schedule.progress.writing:
+    def snapshot_soon(self, group: GroupId, covers: Index, *, is_copied: bool = False) -> SnapshotAttempts:
+        """Request a snapshot that includes the index `covers`, unless one exists, and return the progress.
+
+        If the snapshot `is_copied`, also request the export that `snapshot_to_copy` may need.
+        """
+        schedule, newest = self._replicas[group].snapshot_schedule, self.newest_or_export(group)
+        if newest is not None and newest.meta.last.index >= covers:
+            if is_copied and (
+                (copy := self.snapshot_to_copy(group)) is None or copy.meta.last.index < covers
+            ):
+                schedule.request_copy(newest)
+        elif not schedule.progress.writing:
             if not self._replicas[group].state.may.compact:
                 schedule.request_export()
             else:
@@ -683,14 +692,28 @@ class Node:
         trusted = replica is not None and replica.state.may.share
         return self.wal.snapshots.newest(group) if trusted else None
 
-    def snapshot_to_copy(self, group: GroupId) -> Manifest | None:
-        """Return the snapshot for backups and archives: `newest_snapshot`, or an export while that cannot advance."""
-        exports = self.wal.snapshots.exports(group)
-        if exports and not self.is_fenced_or_gone(group) and not self._replicas[group].state.may.compact:
-            return exports[-1]
+    def newest_or_export(self, group: GroupId) -> Manifest | None:
+        """Return `newest_snapshot`, or an export while that cannot advance."""
+        if (export := self._newest_export(group)) is not None and not self._replicas[group].state.may.compact:
+            return export
         return self.newest_snapshot(group)
 
+    def snapshot_to_copy(self, group: GroupId) -> Manifest | None:
+        """Return the snapshot for backups and archives: `newest_or_export`, unless that has the files of tables."""
+        if (newest := self.newest_or_export(group)) is None:
+            return None
+        return self._replicas[group].snapshot_schedule.copy_of(newest) or self._newest_export(group)
+
+    def _newest_export(self, group: GroupId) -> Manifest | None:
+        exports = () if self.is_fenced_or_gone(group) else self.wal.snapshots.exports(group)
+        return max(reversed(exports), key=lambda export: export.meta.last.index, default=None)
+
     # -- services for components (see NodeContext)
+
+    def table_needs(self) -> list[tuple[int, int]]:
+        """Return the bytes of each replica's tables, and the free disk space that those need."""
+        spaces = (replica.deployer.table_space for replica in self._replicas.values())
+        return [(space.size, space.needed_bytes) for space in spaces]
 
     def count_crossings(self) -> int:
         """Return how many groups that this node leads hold their commands for a switch of code."""

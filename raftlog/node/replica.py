@@ -25,6 +25,7 @@ from raftlog.core.status import Status
 from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.event import Position
 from raftlog.machine.result import Result
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
 from raftlog.node.applying.quota import QuotaWatch
@@ -151,6 +152,7 @@ class Replica:
             self.proposals.handlers,
             self.quota,
             self.apply_queue.table_watch,
+            self.deployer.table_space,
             self.timer_schedule,
             self._misplaced_keys,
             CodeProtection(self.applier),
@@ -169,6 +171,8 @@ class Replica:
     def start(self) -> None:
         """Begin restoring the state, and schedule the first run."""
         self.state.start(self.deployer)
+        if traits_of(self.applier.class_versions.newest).shares_rows:
+            self.context.start_background(self.deployer.table_space.run())
         self.context.schedule_full_run()
 
     def on_placed(self) -> None:

@@ -2559,21 +2559,25 @@ class SnapshotRequest(_message.Message):
     GROUP_FIELD_NUMBER: _builtins.int
     COVERS_FIELD_NUMBER: _builtins.int
     LINEARIZABLE_FIELD_NUMBER: _builtins.int
+    STAYS_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     covers: _builtins.int
     """The index that the snapshot must reach. 0: the node's current applied index, which the reply returns."""
     linearizable: _builtins.bool
     """With `covers` 0: first apply every command that was acknowledged before this call. Requires a leader."""
+    stays: _builtins.bool
+    """The caller will not copy the snapshot, so the node need not export the live rows of its tables."""
     def __init__(
         self,
         *,
         group: _builtins.int = ...,
         covers: _builtins.int = ...,
         linearizable: _builtins.bool = ...,
+        stays: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["covers", b"covers", "group", b"group", "linearizable", b"linearizable"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["covers", b"covers", "group", b"group", "linearizable", b"linearizable", "stays", b"stays"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

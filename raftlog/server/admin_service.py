@@ -60,7 +60,7 @@ from raftlog.node.membership.leadership_transfer import NewLeader as Leads
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.node.state.standing import Standing
 from raftlog.server.archive_registry import ArchiveRegistry
-from raftlog.server.archive_service import ArchiveService
+from raftlog.server.archive_service import ArchiveService, wait_for_copy
 from raftlog.server.build_info import runtime_versions
 from raftlog.server.machine_loader import BadMachine, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
@@ -375,13 +375,16 @@ class OperatorService:
 
     # -- snapshots
 
-    async def snapshot(self, group: GroupId, *, covers: Index, linearizable: bool) -> SnapshotProgress:
+    async def snapshot(
+        self, group: GroupId, *, covers: Index, linearizable: bool, stays: bool = False
+    ) -> SnapshotProgress:
         """Request a snapshot that includes the entry at index `covers`, and return its progress.
 
         If `covers` is 0, the snapshot includes everything applied on this node or, if `linearizable`, everything
         that any node had acknowledged before the call.
 
-        Callers that copy the snapshot pass either argument, and get an export from a replica that must keep its log.
+        Callers that copy the snapshot pass either argument. They get an export from a replica that must keep its log,
+        or whose snapshots have the files of tables. A caller that only waits for a snapshot says that it `stays`.
         """
         node = self._node(group)
         _check_code(node, group)
@@ -394,8 +397,8 @@ class OperatorService:
             reason = f"group {group} is applied up to {node.applied(group)} here, not yet to {covers}"
             raise CallRefused(Code.FAILED_PRECONDITION, reason)
         _check_replay(node, group, accepts_export=accepts_export)
-        progress = node.snapshot_soon(group, covers)
-        newest = node.snapshot_to_copy(group)
+        progress = node.snapshot_soon(group, covers, is_copied=(is_copied := accepts_export and not stays))
+        newest = node.snapshot_to_copy(group) if is_copied else node.newest_or_export(group)
         if progress.writing:
             _check_disk(node, group)
         if not accepts_export and newest is not None and newest.meta.last.index >= covers:
@@ -457,6 +460,8 @@ class OperatorService:
                 f"{request.length} bytes of part {request.part}: parts count from 1, a piece has {MAX_PIECE} bytes at "
                 "most",
             )
+        if isinstance(request, ManifestWanted) and (newest := node.newest_or_export(group)) is not None:
+            await wait_for_copy(node, node.snapshot_to_copy(group) or newest)
         content = await _read_export(node, group, request) or await self._read_piece(request)
         if content is None:
             raise CallRefused(Code.NOT_FOUND, "that snapshot is not here, or no longer")

@@ -1,5 +1,6 @@
 """The pb.Admin calls that archivers use to read the log and the class sources, and to report their progress."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -8,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from raftlog import __version__
+from raftlog.admin.snapshots import STILL_EXPORTING
 from raftlog.admin.values import (
     ArchiveReport,
     ArchiveResponse,
@@ -31,11 +33,13 @@ from raftlog.node.replica import Replica
 from raftlog.server.archive_registry import REGISTRY_CHECK, ArchiveRegistry, TooManyArchives
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
-from raftlog.storage.snapshots.manifest import encode_manifest
+from raftlog.storage.snapshots.manifest import Manifest, encode_manifest
 from raftlog.transport.client.consistency import Level
 from raftlog.upgrade.source_store import StoredClass, find_stored_code, read_stored_sources
 from raftlog.util.event_loop import future_of_callback
 
+_EXPORT_POLLS = 40
+_EXPORT_POLL_SECONDS = 0.05
 _MAX_ENTRIES = 256
 """Max entries per response. Decoding this many blocks the event loop for about a millisecond."""
 _MAX_BYTES = 1 << 20
@@ -77,6 +81,8 @@ class ArchiveService:
         is_current = is_linearizable and not await future_of_callback(
             partial(node.read, group, Level.LINEARIZABLE)
         )
+        if (first_snapshot := node.wal.first_snapshot(group) if request.first == 1 else None) is not None:
+            first_snapshot = await wait_for_copy(node, first_snapshot)
         self._check_open(replica)
         # A node that has become a standby meanwhile ends the read without having applied the entries.
         is_current = is_current and replica.state.may.end_reads
@@ -86,7 +92,6 @@ class ArchiveService:
             birth is None and placed is not None
         ):  # the archiver may have the first entries from an old replica
             birth = placed.membership
-        first_snapshot = node.wal.first_snapshot(group) if request.first == 1 else None
         deployment = replica.deployer.deployment
         response = LogResponse(
             entries=b"",
@@ -151,7 +156,9 @@ class ArchiveService:
             shards=served.shards,
             code="" if code is None else code.id,
             switched_at=switched_at,
-            snapshot=encode_manifest(crossed[-1]) if crossed and encoded_code else b"",
+            snapshot=encode_manifest(await wait_for_copy(node, crossed[-1]))
+            if crossed and encoded_code
+            else b"",
         )
 
     def report(self, report: ArchiveReport) -> ArchiveResponse:
@@ -284,3 +291,16 @@ async def _read_entries(node: Node, group: GroupId, first: Index, applied: Index
         raise CallRefused(
             Code.UNAVAILABLE, f"entry {first} of group {group} cannot be read: {error}"
         ) from None
+
+
+async def wait_for_copy(node: Node, snapshot: Manifest) -> Manifest:
+    """Return what backups and archives get of a snapshot. Raises CallRefused if its export needs more time."""
+    schedule = node.replica(snapshot.group).snapshot_schedule
+    failures = schedule.progress.failures
+    for _ in range(_EXPORT_POLLS):
+        if schedule.progress.failures > failures:
+            raise CallRefused(Code.UNAVAILABLE, schedule.progress.trouble)
+        if (copy := schedule.request_copy(snapshot)) is not None:
+            return copy
+        await asyncio.sleep(_EXPORT_POLL_SECONDS)
+    raise CallRefused(Code.UNAVAILABLE, f"{STILL_EXPORTING} of {snapshot}: try again")

@@ -361,7 +361,7 @@ class _States:
             if isinstance(piece, SharedFile):
                 self._sent_files[handle].append(piece)
             pieces.append(_Piece.of(piece))
-            size += len(piece)
+            size += len(pieces[-1].content)
         return pieces
 
 

@@ -26,7 +26,8 @@ STORED = """
     raftlog.machine.builtin.timer_table:_Chunk
     raftlog.machine.builtin.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
     raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
-    raftlog.machine.atomic.state:TableHead raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:_Record
+    raftlog.machine.atomic.table_stream:TableHead raftlog.machine.atomic.table_stream:_SavedIndex
+    raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:Record
     raftlog.server.splitting.trials:_Stored
     raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries

@@ -25,6 +25,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.dividing.children import ChildState, Division
+from raftlog.machine.dividing.workspace import Pieces
 from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.machine.state_machine import StateMachine
 
@@ -124,7 +125,7 @@ class SimGroup:
         return applier
 
     @cached_property
-    def _first_states_of_children(self) -> dict[GroupId, list[bytes]]:
+    def _first_states_of_children(self) -> dict[GroupId, Pieces]:
         """The snapshots that result from replaying the log up to the seal, and dividing that state.
 
         Code may be deployed while the state is sealed. The digests in `_born_with` tell which code has divided it.

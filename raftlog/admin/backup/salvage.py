@@ -26,6 +26,7 @@ from raftlog.core.ids import META_GROUP, NOTHING, EntryId, GroupId, Index
 from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import NewerCommandVersion, OldCodeUnusable
+from raftlog.machine.applying.live_rows import without_table_files
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
@@ -289,7 +290,7 @@ async def salvage(
             groups = (head.groups or NO_GROUPS) if is_first else listed
             is_current = not is_first or groups.changes >= latest.changes
             if is_current and head.at.index >= required_entry(groups, head.group).index:
-                return foreign
+                return head, lambda: without_table_files(foreign.pieces())
         applier = replay.applier
         for loss in replay.losses:
             on_warning(f"group {applier.group}: {loss}")
@@ -306,7 +307,7 @@ async def salvage(
             applier.adopt_group_list(latest)  # a damaged log may end before the latest group list
         fit_to_list(applier, applier.group_list if applier.group == META_GROUP else listed, header.taken_at)
         view = applier.capture()
-        return view.head, partial(applier.write_shared, view)
+        return view.head, lambda: without_table_files(applier.write_shared(view))
 
     written: list[Manifest] = []
     old_codes = OldCodes(partial(_find_sources, survivors))

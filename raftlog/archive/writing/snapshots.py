@@ -5,7 +5,14 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
-from raftlog.admin.snapshots import fetch_manifest, fetch_parts, read_head, take_snapshot, verify_manifest
+from raftlog.admin.snapshots import (
+    STILL_EXPORTING,
+    fetch_manifest,
+    fetch_parts,
+    read_head,
+    take_snapshot,
+    verify_manifest,
+)
 from raftlog.admin.values import LogRequest, LogResponse, RunningClass
 from raftlog.archive.errors import ArchiveDamaged, StoreFailed
 from raftlog.archive.files.archive_files import compress
@@ -202,8 +209,10 @@ class SnapshotArchiver:
         for address in (addresses := list(dict.fromkeys((source, *context.sources(self._group))))):
             try:
                 answers[address] = await self._copy_class(address, switch.code, entry.index)
-            except NODE_ERRORS:
-                if not answers and address == addresses[-1]:
+            except NODE_ERRORS as error:
+                if (is_useful and STILL_EXPORTING in str(error)) or (
+                    not answers and address == addresses[-1]
+                ):
                     raise
             if any(each.sources_id and (each.snapshot or not is_useful) for each in answers.values()):
                 break
@@ -268,6 +277,8 @@ class SnapshotArchiver:
                     running = msgspec.structs.replace(running, switched_at=0)
                 info = self._info(running, response, await self._copy_parts(address, manifest), manifest.size)
             except NODE_ERRORS as error:
+                if STILL_EXPORTING in str(error):
+                    raise
                 failure = error
                 continue
             # Another snapshot is due if the class has changed since, or the keys of the first entries may have.

@@ -355,6 +355,7 @@ class Applier:
         assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
         if entry.kind is EntryKind.NO_OP or not self.gate.has_own_state:
             self.gate.admit(entry, self._decode(record_in, entry), self.digest, runner.machine)
+        runner.context.table_limit = self.gate.table_limit
         self._clock.advance(
             entry, self.applied, entry.log_time - self.log_time, self.migrations.versions.level
         )
@@ -573,7 +574,14 @@ class Applier:
         `check_head` sees the stream's head first, and may raise to end the work.
         """
         return self._isolation.run_alone(
-            rebuild, chunks, self.group, self.class_versions, self._limits, check_head, self.gate.may_run
+            rebuild,
+            chunks,
+            self.group,
+            self.class_versions,
+            self._limits,
+            check_head,
+            self.gate.may_run,
+            self.gate.is_own,
         )
 
     def install(self, rebuilt: RestoredState) -> None:

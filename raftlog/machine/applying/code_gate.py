@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from raftlog.core.deployment import Code, Deployment, Marked, Record, Switch, deployment_after
+from raftlog.core.deployment import Code, Deployment, Marked, Record, Switch, deployment_after, table_limit_in
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
@@ -53,11 +53,19 @@ class CodeGate:
         """The origin of the states of a user's class, once the log has named its code."""
         return Origin(serializer_of(self._newest) + 1)
 
+    @property
+    def table_limit(self) -> int:
+        return 0 if self.deployment is None else self.deployment.table_limit
+
     def may_run(self, code: Code | None) -> bool:
         """Return whether the own code may run the entries of a code. None stands for a log that names no code."""
         return (
             code is None or not self.checks_code or (self.code.may_run(code) and not self.ran_elsewhere(code))
         )
+
+    def is_own(self, code: Code) -> bool:
+        """Return whether the own code is the user's code `code`, also if entries of other code are not refused."""
+        return bool(code.id) and self.code.may_run(code) and not self.ran_elsewhere(code)
 
     def ran_elsewhere(self, code: Code) -> bool:
         """Return whether a code names no environment, and is known to have run in another one than the own code."""
@@ -86,6 +94,8 @@ class CodeGate:
             deployment = deployment_after(deployment, entry, record)
         elif record is not None and deployment is not None:
             deployment = msgspec.structs.replace(deployment, surroundings=record.surroundings)
+        elif deployment is not None and (limit := table_limit_in(entry)) is not None:
+            deployment = msgspec.structs.replace(deployment, table_limit=limit)
         if deployment is self.deployment and self.has_own_state:
             return
         if deployment is not None and not self.may_run(deployment.code):
@@ -109,7 +119,7 @@ class CodeGate:
     def _check_replayed(self, index: Index, switch: Switch, digest: int, machine: StateMachine) -> None:
         """Refuse a state that the old code has computed, if the new code has computed another one in its place."""
         logged = switch.replayed
-        if logged is None or logged.index <= self.checks_digests_after or not self.code.may_run(switch.code):
+        if logged is None or logged.index <= self.checks_digests_after or not self.is_own(switch.code):
             return
         own = Marked(logged.index, digest, digest_for_mark(machine)(), serializer_of(self._newest))
         if own.difference(logged):

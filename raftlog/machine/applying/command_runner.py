@@ -357,6 +357,7 @@ class CommandRunner:
         if ordinal in self.skips:  # the timer is removed all the same, or it would be proposed again
             return SKIPPED
         self.context.version = timer.version
+        limit, self.context.table_limit = self.context.table_limit, 0  # nobody would repeat a rejected timer
         try:
             result = self._call(self.machine.apply, timer.call, self.context)
         except BaseException as error:
@@ -365,6 +366,8 @@ class CommandRunner:
             self.may_have_diverged |= may_be_local(error)
             self._report_timer(timer, error)
             return FAULT
+        finally:
+            self.context.table_limit = limit
         if result.kind is Kind.BAD_COMMAND:
             self._report_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
         elif result.kind is not Kind.OK:

@@ -17,7 +17,7 @@ from raftlog.core.deployment import Code, Deployment
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
-from raftlog.core.versions import COMPOSES_STATE, SHARES_FILES, Versions
+from raftlog.core.versions import COMPOSES_STATE, SHARES_FILES, SHARES_TABLES, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.builtin.sessions import SessionLimits
@@ -112,12 +112,15 @@ def write_with_files(
     view: StateView, tables: Tables, machine: StateMachine, isolation: Isolation
 ) -> Iterator[bytes | SharedFile]:
     """Serialize a view with references to the files that the state machine shares, if all members can read that."""
-    versions = view.head.versions
-    if versions is None or versions.level < SHARES_FILES or not isinstance(machine, SharesFiles):
+    level, pieces = 0 if view.head.versions is None else view.head.versions.level, None
+    if level >= SHARES_FILES and isinstance(machine, SharesFiles):
+        pieces = machine.write_shared(view.machine)
+    elif level >= SHARES_TABLES:
+        pieces = access_to(machine).pieces_with_files(view.machine)
+    if pieces is None:
         return write_state(view, tables, machine, isolation)
     head = msgspec.structs.replace(view.head, format=WITH_FILES)
-    pieces = isolation.iterate(machine.write_shared(view.machine))
-    return write_stream(head, (tables.write(view.tables), pieces))
+    return write_stream(head, (tables.write(view.tables), isolation.iterate(pieces)))
 
 
 def rebuild(
@@ -127,10 +130,12 @@ def rebuild(
     limits: SessionLimits | None,
     check_head: Callable[[SnapshotHead], object] = lambda head: None,
     may_run: Callable[[Code], bool] = lambda code: True,
+    is_own: Callable[[Code], bool] = lambda code: False,
 ) -> RestoredState:
     """Build a new state from a snapshot stream, without touching any existing state. `check_head` may raise.
 
-    `may_run` says whether a code is that of the class. A snapshot of other code gets the repairs of its takeover.
+    `may_run` says whether the class may run a code's entries. A snapshot of other code gets the repairs of its
+    takeover. `is_own` says whether a code is known to be that of the class, so that its rows need no conversion.
 
     Raises:
         SnapshotRefused: the stream is damaged, belongs to another group or state machine, or has a newer version.
@@ -157,9 +162,19 @@ def rebuild(
     tables.groups.listed, tables.timers.left_out = head.groups or NO_GROUPS, head.left_out
     composed = False
     if head.format == WITH_FILES:
-        if not isinstance(machine, SharesFiles):
+        has_tables, pieces = detect_tables(reader.parts_and_files())
+        if has_tables and machine._state is not None and machine._state.by_name:
+            if head.deployment is not None and is_own(head.deployment.code):
+                access_to(machine).expect_own_snapshot()
+            _restore_machine(machine, class_version, cast("Iterator[bytes]", pieces), machine.restore)
+        elif has_tables:  # only a test's wrapper, or a class that saves itself, gets here
+            from raftlog.machine.atomic.table_stream import with_only_live_rows
+
+            _restore_machine(machine, class_version, with_only_live_rows(pieces), machine.restore)
+        elif isinstance(machine, SharesFiles):
+            _restore_machine(machine, class_version, pieces, machine.restore_shared)
+        else:
             raise SnapshotRefused(f"{name} shares no files with snapshots, and this one has some")
-        _restore_machine(machine, class_version, reader.parts_and_files(), machine.restore_shared)
     else:
         composed, parts = detect_composed(reader.parts())
         saves_itself = isinstance(machine, Machine) and machine._state is None

@@ -6,9 +6,10 @@ Nodes verify each snapshot before they seal it, and tests of state machines use 
 import zlib
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
+import msgspec
 import xxhash
 
 from raftlog.machine.applying.applier import Applier
@@ -19,6 +20,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState
 from raftlog.machine.saving.stream_format import WITH_FILES, SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.serialization import USER_ERRORS, MachineRefused
+from raftlog.machine.state_kinds import table_names
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
@@ -53,7 +55,10 @@ def verify_snapshot(
     try:
         machine = rebuild(chunks()).machine
         head, parts = _parts(chunks())
-        rewritten = _fingerprint(_write_again(machine, head))
+        again = _write_again(machine, head)
+        if head.format == WITH_FILES and table_names(type(machine)):
+            parts, again = _without_rows(islice(parts, 1, None)), _without_rows(again)
+        rewritten = _fingerprint(again)
     except SnapshotRefused as error:
         raise SnapshotNotRestorable(str(error)) from error
     except Exception as error:
@@ -156,6 +161,14 @@ def _write_again(machine: StateMachine, head: SnapshotHead) -> Iterable[bytes | 
     if head.format == WITH_FILES and isinstance(machine, SharesFiles):
         return machine.write_shared(view)
     return machine.write(view)
+
+
+def _without_rows(chunks: Iterable[bytes | SharedFile]) -> list[bytes]:
+    """Return the attributes of a class with tables, and the totals of its tables, which have a digest of the rows."""
+    from raftlog.machine.atomic.table_stream import read_saved
+
+    saved = read_saved(chunks)
+    return [msgspec.msgpack.encode((saved.attributes, saved.heads))]
 
 
 def _fingerprint(pieces: Iterable[bytes | SharedFile]) -> tuple[int, int, int]:

@@ -12,5 +12,7 @@
 - `comparison`, `references`: find the rows that a long call has not changed, and can no longer reach.
 - `unstored`: the rules for attributes that are no fields.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
-- `rows`, `row_file`: a table's encoded rows, and the SQLite file that holds them.
+- `rows`, `record_index`, `record_file`: a table's encoded rows, where their records are, and the files that hold those.
+- `table_stream`: the chunks of a snapshot with tables.
+- `derived_rows`: a converted or divided table, which is built ahead of time and then kept up to date.
 """

@@ -2,23 +2,28 @@
 
 import weakref
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
-from itertools import chain, compress, islice
+from itertools import chain, islice
 from typing import Any, Final, TypeVar
 
-from raftlog.machine.atomic.key_codec import END, FIRST, KeyCodec
-from raftlog.machine.atomic.rows import Batch
+from raftlog.machine.atomic.derived_rows import DerivedRows
+from raftlog.machine.atomic.key_codec import END, FIRST
+from raftlog.machine.atomic.rows import Rows, RowsView
 from raftlog.machine.atomic.store import STORE, Store
+from raftlog.machine.atomic.table_stream import share_files
 from raftlog.machine.atomic.transaction import Mode
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.shard_key import shard_of_key
-from raftlog.machine.state_kinds import MisplacedRows, StateAccess, unwrapped_machine
+from raftlog.machine.state_kinds import MisplacedRows, Preparation, StateAccess, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
 
 _MAX_KEYS: Final = 100
 _ROWS_AT_EACH_END: Final = 100
 _TABLE_BYTES: Final = 512 << 10
 """The memory for the buffers and caches of tables, expressed in bytes of encoded state."""
+_PUT_BYTES: Final = 512
+"""What each changed row adds to the cost of a replay, also if its record stays in memory."""
 T = TypeVar("T")
 
 
@@ -85,7 +90,12 @@ class AtomicAccess(StateAccess):
 
     @property
     def failure(self) -> str:
-        return self._store.file.failure
+        return self._store.files.failure
+
+    @property
+    def replay_cost(self) -> int:
+        puts = sum(table.rows.version for table in self._store.tables.values())
+        return self._store.files.written + puts * _PUT_BYTES
 
     def table_sizes(self) -> dict[str, tuple[int, int]]:
         return {name: (table.rows.count, table.rows.size) for name, table in self._store.tables.items()}
@@ -104,16 +114,15 @@ class AtomicAccess(StateAccess):
     def keep_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
         for name in filter(self._store.tables.__contains__, names):
             self._store.store_standing()
-            table = self._store.tables[name]
-            if not all(owns(table.type.keys.unpack_first(key)) for key, _ in table.rows.scan(FIRST, END)):
-                view = table.rows.view(self._store.file.view())
-                with closing(view.file):
-                    table.rows.load(_owned(view.batches(), table.type.keys, owns))
+            rows = self._store.tables[name].rows
+            if self._store.filtered.pop(name, None) != (owns, rows.totals):
+                rows.adopt(_divide(name, owns, None, self._store, partial(Rows.adopt, view=rows.view())))
 
-    def filter_restored_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
-        for name, table in self._store.tables.items():
-            if name in names:
-                self._store.row_filters[name] = partial(_owned, codec=table.type.keys, owns=owns)
+    def filter_restored_rows(
+        self, names: Collection[str], owns: Callable[[Any], bool], preparation: Preparation | None = None
+    ) -> None:
+        for name in filter(self._store.tables.__contains__, names):
+            self._store.row_filters[name] = partial(_divide, name, owns, preparation)
 
     def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> dict[str, MisplacedRows]:
         watchers: dict[str, MisplacedRows] = {}
@@ -124,21 +133,25 @@ class AtomicAccess(StateAccess):
             watchers[name] = rows.on_key
         return watchers
 
-    def view_releaser(self, view: Any) -> Callable[[], None] | None:
-        # All tables of a view share one file. A wrapper's view has a form of its own.
+    def pieces_with_files(self, view: Any) -> Iterator[bytes | SharedFile] | None:
+        # A wrapper's view has a form of its own.
         names = self._store.tables if self.machine is self._inner else ()
-        return next((view[name].file.close for name in names), None)
+        has_files = any(view[name].index.files for name in names)
+        return self._inner._state.pieces_with_files(view) if has_files else None
+
+    def expect_own_snapshot(self) -> None:
+        self._store.restores_own_rows = True
 
     def release(self) -> None:
         if self._store.tables:
-            self._store.file.close()
+            self._store.close()
 
 
 class _KeyWatcher:
     """Implements `MisplacedRows`."""
 
     def __init__(self, store: Store, name: str, shard: int, shards: int) -> None:
-        self._store: Store = weakref.proxy(store)  # a reference cycle would delay the removal of the file
+        self._store: Store = weakref.proxy(store)  # a reference cycle would delay the removal of the files
         self._name = name
         self._codec = store.tables[name].type.keys
         self._shard = shard
@@ -148,13 +161,8 @@ class _KeyWatcher:
         self.changes = 0
 
     def scan(self) -> Generator[list[bytes], None, None]:
-        view = self._store.tables[self._name].rows.view(self._store.file.view())
-
-        def read() -> Generator[list[bytes], None, None]:
-            with closing(view.file):
-                yield from (list(filter(self._is_misplaced, keys)) for keys, _ in view.batches())
-
-        return read()
+        view = self._store.tables[self._name].rows.view()
+        return (list(filter(self._is_misplaced, keys)) for keys, _ in view.batches())
 
     def __call__(self, key: bytes, exists: bool) -> None:
         if self._is_misplaced(key):
@@ -173,7 +181,21 @@ class _KeyWatcher:
             return False
 
 
-def _owned(batches: Iterable[Batch], codec: KeyCodec, owns: Callable[[Any], bool]) -> Iterator[Batch]:
-    for keys, values in batches:
-        if any(kept := list(map(owns, map(codec.unpack_first, keys)))):
-            yield list(compress(keys, kept)), list(compress(values, kept))
+def _divide(
+    name: str,
+    owns: Callable[[Any], bool],
+    preparation: Preparation | None,
+    store: Store,
+    load: Callable[[Rows], None],
+) -> RowsView:
+    """Return the rows with an owned shard key, among those that `load` supplies for a table."""
+    place, unpack = store.tables[name].type.place, store.tables[name].type.keys.unpack_first
+    ahead = preparation or Preparation(store.files.folder, lambda table, share: None)
+    derived: DerivedRows = ahead.tables.setdefault((store.tables[name].type, owns), DerivedRows(ahead.folder))
+    view = derived.update(
+        load, lambda key, value: value if owns(unpack(key)) else None, partial(ahead.on_progress, place)
+    )
+    if preparation is not None:
+        list(share_files(view))  # or each copy would compute the checksums again
+    store.filtered[name] = owns, view.totals
+    return view

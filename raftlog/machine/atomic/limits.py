@@ -14,11 +14,13 @@ ROW_OVERHEAD: Final = 200
 class TableLimitExceeded(MachineError):
     """A key, a row or all changes of a command are too large for a `Table`, so the command has changed nothing.
 
+    With the `part` "disk", the command would grow the tables although the nodes' disks are nearly full.
+
     The commands of a class with tables need not declare this error. `size` and `limit` are in bytes.
     """
 
     table: str
-    part: Literal["key", "row", "changes"]
+    part: Literal["key", "row", "changes", "disk"]
     size: int
     limit: int
 
@@ -27,6 +29,9 @@ class TableLimitExceeded(MachineError):
             subject, remedy = f"a key of {self.table} has", "use a hash of it as the key"
         elif self.part == "row":
             subject, remedy = f"a row of {self.table} has", "spread it over several rows"
+        elif self.part == "disk":
+            subject = f"the nodes' disks are nearly full: {self.table} and any other tables would have"
+            remedy = "remove rows, or free some space on the nodes"
         else:
             subject = f"one command's changes to {self.table} and any other tables have at least"
             remedy = "change fewer rows, and continue in a timer or in another command"

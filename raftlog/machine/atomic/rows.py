@@ -1,12 +1,12 @@
 """`Rows`: the encoded rows of one table, in the order of their keys.
 
-Neighbouring rows share one record of about a page in SQLite. A record names the range of keys that it covers, and has
-a checksum. So every read proves its answer, also that a key is absent: with a record for each row, a damaged index
-would silently hide rows. A snapshot also needs far fewer calls into SQLite.
+Neighbouring rows share one record of about a page. A record names the range of keys that it covers, and has a checksum.
+So every read proves its answer, also that a key is absent. The index also needs far less memory than one of all rows.
 """
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from itertools import accumulate, chain, pairwise, repeat
 from operator import add, attrgetter
 from typing import Final, NamedTuple, TypeAlias
@@ -15,7 +15,9 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from raftlog.machine.atomic.key_codec import END, FIRST
-from raftlog.machine.atomic.row_file import FileView, RowFile
+from raftlog.machine.atomic.record_file import TableFiles
+from raftlog.machine.atomic.record_index import Index, Records
+from raftlog.machine.local_failure import LocalFailure
 
 RECORD_BYTES = 4000
 BUFFER_BYTES = 128 << 10
@@ -47,7 +49,7 @@ class Totals(NamedTuple):
         )
 
 
-class _Record(msgspec.Struct, array_like=True, gc=False):
+class Record(msgspec.Struct, array_like=True, gc=False):
     """All rows with `start <= key < stop`."""
 
     start: bytes
@@ -55,20 +57,18 @@ class _Record(msgspec.Struct, array_like=True, gc=False):
     size: int
     keys: list[bytes]
     values: list[bytes]
-    id: int = 0
-    """The record's id in the file, or 0 for a new record."""
 
-    def copy(self) -> "_Record":
-        return _Record(self.start, self.stop, self.size, self.keys.copy(), self.values.copy())
+    def copy(self) -> "Record":
+        return Record(self.start, self.stop, self.size, self.keys.copy(), self.values.copy())
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(_Record).decode
+_decode = msgspec.msgpack.Decoder(Record).decode
 _start = attrgetter("start")
 
 
 class Packed(msgspec.Struct, array_like=True, gc=False):
-    """A batch in a snapshot: encoded records, which a restore passes to the file without reading their rows."""
+    """A batch in a snapshot: encoded records, which a restore passes to the files without reading their rows."""
 
     rows: int
     starts: list[bytes]
@@ -102,13 +102,13 @@ class Rows:
 
     Invariants:
 
-    - The changed records, and the file's records outside their ranges, cover every key exactly once.
+    - The changed records, and the stored records outside their ranges, cover every key exactly once.
     - A read changes nothing but `_recent`, in one step, so a query may be interrupted on any line.
     """
 
-    def __init__(self, file: RowFile, number: int) -> None:
-        self._file = file
-        self._number = number
+    def __init__(self, files: TableFiles) -> None:
+        self._files = files
+        self._stored = Records(files)
         self.version = 0
         """Incremented by each change, which invalidates a running `scan`."""
         self.on_key: Callable[[bytes, bool], None] | None = None
@@ -117,9 +117,10 @@ class Rows:
 
     def _reset(self) -> None:
         self.count = self.size = self._digest = self._buffered = 0
-        self._changed = [_Record(FIRST, END, 0, [], [])]
-        self._removed: list[int] = []
-        self._recent: tuple[_Record, ...] = ()
+        self._changed = [Record(FIRST, END, 0, [], [])]
+        self._removed: list[bytes] = []
+        """The start keys of the records that were merged into others since the last flush."""
+        self._recent: tuple[Record, ...] = ()
 
     @property
     def totals(self) -> Totals:
@@ -173,13 +174,13 @@ class Rows:
             # Ascending keys would otherwise leave all records half empty.
             is_append = rows > 0 and at == len(keys) - 1
             self._split(record, RECORD_BYTES * 7 // 8 if is_append else RECORD_BYTES * 5 // 8)
-        if self._buffered > BUFFER_BYTES or self._buffered > self._file.cache_bytes:
+        if self._buffered > BUFFER_BYTES:
             self._flush(len(self._changed))
 
     def load(self, batches: Iterable[Batch]) -> None:
         """Replace all rows. The batches may come from an earlier view of these rows."""
         self.version += 1
-        self._file.clear(self._number)
+        self._stored.clear()
         self._reset()
         for keys, values in batches:
             last, size = self._changed[-1], self.size
@@ -199,46 +200,74 @@ class Rows:
             self.load(map(Packed.unpack, batches))
             return
         self.load(())
-        self._changed, (self.count, self.size, self._digest), unsynced = [], totals, 0
+        self._changed, (self.count, self.size, self._digest) = [], totals
         for batch in batches:
-            syncs, unsynced = divmod(unsynced + sum(map(len, batch.records)), _LOAD_FACTOR * BUFFER_BYTES)
-            self._file.write(self._number, zip(repeat(0), batch.starts, batch.records), (), syncs=bool(syncs))
+            self._stored.write(list(zip(batch.starts, map(bytes, batch.records), strict=True)), syncs=True)
 
-    def view(self, file: FileView) -> "RowsView":
-        """Capture the rows. `file` is a view of the same moment."""
-        return RowsView(
-            file, self._number, self.totals, {record.start: record.copy() for record in self._changed}
-        )
+    def adopt(self, view: "RowsView") -> None:
+        """Replace all rows with those of a view, without reading or copying its files."""
+        self.version += 1
+        self._stored.adopt(view.index)
+        self._reset()
+        self._changed, self._removed = [record.copy() for record in view.changed], view.removed.copy()
+        self._buffered = sum(record.size for record in self._changed)
+        self.count, self.size, self._digest = view.totals
 
-    def _record_at(self, key: bytes) -> _Record:
+    def release(self) -> None:
+        """Give up the files, which earlier views keep as long as they need them. Any later read fails."""
+        self._stored.clear()
+
+    def view(self) -> "RowsView":
+        """Capture the rows. The next flush copies the index, unless the view has been dropped by then."""
+        changed = [record.copy() for record in self._changed]
+        view = RowsView(self._files, self._stored.index, self.totals, changed, self._removed.copy())
+        view.index.readers.add(view)
+        return view
+
+    def changes_since(self, earlier: "Rows") -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield each key whose row differs from `earlier`, with its value or None. Equal records are not read."""
+        starts = self._stored.index.starts
+        ranges = [(record.start, record.stop) for record in (*self._changed, *earlier._changed)] + [
+            (starts[at], starts[at + 1] if at + 1 < len(starts) else END)
+            for at in self._stored.index.positions_not_in(earlier._stored.index)
+        ]
+        done = FIRST
+        for first, stop in sorted(ranges):
+            while (start := max(first, done)) < stop:
+                done = min(stop, self._record_at(start).stop, earlier._record_at(start).stop)
+                old, new = dict(earlier.scan(start, done)), dict(self.scan(start, done))
+                yield from (
+                    (key, new.get(key)) for key in sorted({key for key, _ in old.items() ^ new.items()})
+                )
+
+    def _record_at(self, key: bytes) -> Record:
         changed = self._changed
         if (at := bisect_right(changed, key, key=_start)) and key < changed[at - 1].stop:
             return changed[at - 1]
         return self._stored_record_at(key)
 
-    def _stored_record_at(self, key: bytes) -> _Record:
+    def _stored_record_at(self, key: bytes) -> Record:
         for record in self._recent:
             if record.start <= key < record.stop:
                 return record
         return self._read(key, before=False)
 
-    def _record_before(self, key: bytes) -> _Record:
+    def _record_before(self, key: bytes) -> Record:
         changed = self._changed
         if (at := bisect_left(changed, key, key=_start)) and key <= changed[at - 1].stop:
             return changed[at - 1]
         return self._read(key, before=True)
 
-    def _read(self, key: bytes, *, before: bool) -> _Record:
-        with (file := self._file).lock:
-            id, body = file.find(self._number, key, before=before)
-            record = _decode(body)
-            record.id = id
-            if not (record.start < key <= record.stop if before else record.start <= key < record.stop):
-                raise file.fail("a record is missing")
-            self._recent = record, *self._recent[: _RECENT - 1 if record.size < _BATCH_BYTES else 0]
+    def _read(self, key: bytes, *, before: bool) -> Record:
+        if (files := self._files).failure:
+            raise LocalFailure(files.failure)
+        record = _decode(self._stored.index.find(key, files, before=before))
+        if not (record.start < key <= record.stop if before else record.start <= key < record.stop):
+            raise files.fail("a record is missing")
+        self._recent = record, *self._recent[: _RECENT - 1 if record.size < _BATCH_BYTES else 0]
         return record
 
-    def _changed_record_at(self, key: bytes) -> _Record:
+    def _changed_record_at(self, key: bytes) -> Record:
         changed = self._changed
         if (at := bisect_right(changed, key, key=_start)) and key < changed[at - 1].stop:
             return changed[at - 1]
@@ -246,47 +275,48 @@ class Rows:
         self._buffered += record.size
         return record
 
-    def _merge_with_next(self, record: _Record) -> None:
+    def _merge_with_next(self, record: Record) -> None:
         following = self._changed_record_at(record.stop)
         del self._changed[bisect_left(self._changed, following.start, key=_start)]
-        self._removed.append(following.id)
+        self._removed.append(following.start)
         self._buffered += _ROW_BYTES + len(following.start)
         record.stop = following.stop
         record.size += following.size
         record.keys += following.keys
         record.values += following.values
 
-    def _split(self, record: _Record, size: int) -> None:
+    def _split(self, record: Record, size: int) -> None:
         """Cut a changed record into records of at most `size` bytes, or of one row."""
         keys, values, stop = record.keys, record.values, record.stop
         for first, end, part_size in _cuts(keys, values, size):
             part = keys[end] if end < len(keys) else stop, part_size, keys[first:end], values[first:end]
             if first:
-                insort(self._changed, _Record(keys[first], *part), key=_start)
+                insort(self._changed, Record(keys[first], *part), key=_start)
             else:
                 record.stop, record.size, record.keys, record.values = part
 
     def _flush(self, count: int, *, syncs: bool = False) -> None:
-        """Write the first changed records to the file."""
-        records = ((record.id, record.start, _encode(record)) for record in self._changed[:count])
-        with self._file.lock:
-            self._file.write(self._number, records, self._removed, syncs=syncs)
-            self._recent, self._changed, self._removed, self._buffered = (), self._changed[count:], [], 0
+        """Write the first changed records to the files."""
+        records = [(record.start, _encode(record)) for record in self._changed[:count]]
+        self._stored.write(records, self._removed, syncs=syncs)
+        self._recent, self._changed, self._removed, self._buffered = (), self._changed[count:], [], 0
 
 
-class RowsView(NamedTuple):
+@dataclass(frozen=True, eq=False)
+class RowsView:
     """The rows of a table at one moment."""
 
-    file: FileView
-    number: int
+    files: TableFiles
+    index: Index
     totals: Totals
-    changed: Mapping[bytes, _Record]
+    changed: list[Record]
+    removed: list[bytes]
 
     def batches(self) -> Iterator[Batch]:
         """Yield all rows, in batches that depend on the rows alone. May run in any thread.
 
         Raises:
-            LocalFailure: the file is damaged.
+            LocalFailure: a file is damaged.
         """
         keys, values, size, totals = list[bytes](), list[bytes](), 0, Totals()
         for record in self._records():
@@ -301,16 +331,13 @@ class RowsView(NamedTuple):
                 yield batch
             del keys[:rest], values[:rest]
         if totals != self.totals:
-            raise self.file.file.fail("it has other rows than were written")
+            raise self.files.fail("they have other rows than were written")
 
-    def _records(self) -> Iterator[_Record]:
-        start, ahead, file = FIRST, dict[bytes, _Record](), self.file.file
+    def _records(self) -> Iterator[Record]:
+        start, changed = FIRST, {record.start: record for record in self.changed}
         while start != END:
-            if start not in self.changed and start not in ahead:
-                records = map(_decode, self.file.read(self.number, start))
-                ahead = {record.start: record for record in records}
-            if (record := self.changed.get(start) or ahead.get(start)) is None:
-                raise file.fail("a record is missing")
+            if (record := changed.get(start) or _decode(self.index.find(start, self.files))).start != start:
+                raise self.files.fail("a record is missing")
             yield record
             start = record.stop
 

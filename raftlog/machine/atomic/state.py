@@ -1,105 +1,36 @@
 """`AtomicState`: the snapshots and migrations of an atomic class.
 
-Without tables, a snapshot is that of any class with annotated attributes. With tables, its chunks are:
-
-    head         `MAGIC`, then MessagePack [format, [[name, signature, [rows, bytes, digest]], ...]]
-    attributes   the MessagePack map of the other attributes
-    rows         for each table in turn, any number of MessagePack [rows, [start, ...], [record, ...]],
-                 where a record is [start, stop, size, [key, ...], [value, ...]]
-
-Equal states give equal chunks, whatever their files look like.
+Without tables, a snapshot is that of any class with annotated attributes. `table_stream` has the formats with tables.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
 from types import GenericAlias
-from typing import Any, Final, NamedTuple, get_args
+from typing import Any, get_args
 
 import msgspec
 
 from raftlog.machine.atomic.access import AtomicAccess
 from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, encode_as_dict, needs_conversion
-from raftlog.machine.atomic.rows import Batch, Packed, RowsView, Totals, pack
+from raftlog.machine.atomic.rows import Batch, RowsView
 from raftlog.machine.atomic.store import STORE, Store, store_of
+from raftlog.machine.atomic.table_stream import (
+    Chunks,
+    SavedRows,
+    TableHead,
+    read_saved,
+    write_files,
+    write_rows,
+)
 from raftlog.machine.atomic.transaction import Mode, TableType
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import Encoded
-from raftlog.machine.saving.strategy import TABLES_MAGIC
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.values.codec import Mismatch, map_head
+from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.type_tree import UnsupportedType, is_table
 
-MAGIC: Final = TABLES_MAGIC
-FORMAT: Final = 1
-
 _encode = msgspec.msgpack.Encoder().encode
-_decode_batch = msgspec.msgpack.Decoder(Packed).decode
-_decode_attributes = msgspec.msgpack.Decoder(dict[str, msgspec.Raw]).decode
-
-
-class TableHead(NamedTuple):
-    name: str
-    signature: int
-    totals: Totals
-
-
-class SavedRows(Iterator[Batch]):
-    """The batches of one table in a snapshot. Iterate over this object, or over `packed`."""
-
-    def __init__(self, packed: Iterator[Packed]) -> None:
-        self.packed = packed
-
-    def __next__(self) -> Batch:
-        return next(self.packed).unpack()
-
-
-class Saved(NamedTuple):
-    """The content of a snapshot. Each table's batches can be read only until the next table is taken."""
-
-    attributes: Mapping[str, msgspec.Raw]
-    tables: Iterator[tuple[TableHead, SavedRows]]
-
-
-def read_saved(chunks: Iterable[bytes]) -> Saved:
-    """Parse the chunks of a class with annotated attributes, with or without tables. Raises ValueError."""
-    chunks = iter(chunks)
-    if not (first := next(chunks, b"")).startswith(MAGIC):
-        return Saved(_decode_attributes(b"".join(chain((first,), chunks))), iter(()))
-    format, heads = msgspec.msgpack.decode(first[len(MAGIC) :], type=tuple[int, msgspec.Raw])
-    if format != FORMAT:
-        raise ValueError(f"the tables have format {format}, and this release reads {FORMAT}: upgrade raftlog")
-
-    def batches(rows: int) -> Iterator[Packed]:
-        while rows > 0:
-            batch = _decode_batch(next(chunks, b""))
-            rows -= batch.rows
-            yield batch
-
-    def tables() -> Iterator[tuple[TableHead, SavedRows]]:
-        for head in msgspec.msgpack.decode(heads, type=list[TableHead]):
-            yield head, SavedRows(unread := batches(head.totals.rows))
-            for _ in unread:
-                pass
-
-    return Saved(_decode_attributes(next(chunks, b"")), tables())
-
-
-def with_tables_as_dicts(chunks: Iterable[bytes], types: Mapping[str, Any]) -> Iterator[bytes]:
-    """Encode a snapshot with tables as one map: all attributes, and those tables that `types` has as dicts.
-
-    A table's type may be None if it is unknown. Raises ValueError.
-    """
-    chunks = iter(chunks)
-    saved = read_saved(chain([first := next(chunks)], chunks))
-    _, heads = msgspec.msgpack.decode(first[len(MAGIC) :], type=tuple[int, list[TableHead]])
-    yield map_head(len(saved.attributes) + sum(head.name in types for head in heads))
-    for name, data in saved.attributes.items():
-        yield _encode(name) + bytes(data)
-    for head, batches in saved.tables:
-        if head.name in types:
-            yield _encode(head.name)
-            yield from encode_as_dict(head.totals.rows, batches, types[head.name])
 
 
 class AtomicState(ClassState):
@@ -130,31 +61,29 @@ class AtomicState(ClassState):
         store: Store = getattr(machine, STORE)
         store.store_standing()
         self._check_attributes(machine, has_more=has_more, stored=(*store.attributes, *store.tables))
-        file = store.file.view()
         return {
-            name: store.tables[name].rows.view(file)
-            if name in self.tables
-            else Encoded(store.attributes[name])
+            name: store.tables[name].rows.view() if name in self.tables else Encoded(store.attributes[name])
             for name in self.names
         }
 
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
-        """Encode a view, which is possible only once if it has a file. Raises LocalFailure if that is damaged."""
-        tables = {name: value for name, value in view.items() if isinstance(value, RowsView)}
-        attributes = super().pieces({name: value for name, value in view.items() if name not in tables})
-        if not tables:
+        """Encode a view with its live rows. Raises LocalFailure if a file is damaged."""
+        heads, attributes, tables = self._divided(view)
+        if tables:
+            yield from write_rows(heads, b"".join(attributes), map(RowsView.batches, tables))
+        else:
             yield from attributes
-            return
-        try:
-            heads = [
-                TableHead(name, self.tables[name].signature, rows.totals) for name, rows in tables.items()
-            ]
-            yield MAGIC + _encode((FORMAT, heads))
-            yield b"".join(attributes)
-            for rows in tables.values():
-                yield from map(_encode, pack(rows.batches()))
-        finally:
-            next(iter(tables.values())).file.close()
+
+    def pieces_with_files(self, view: Mapping[str, Any]) -> Iterator[bytes | SharedFile]:
+        """Encode a view with references to the files of its tables. Raises LocalFailure."""
+        heads, attributes, tables = self._divided(view)
+        yield from write_files(heads, b"".join(attributes), tables)
+
+    def _divided(self, view: Mapping[str, Any]) -> tuple[list[TableHead], Iterator[bytes], list[RowsView]]:
+        tables = {name: value for name, value in view.items() if isinstance(value, RowsView)}
+        heads = [TableHead(name, self.tables[name].signature, rows.totals) for name, rows in tables.items()]
+        attributes = super().pieces({name: value for name, value in view.items() if name not in tables})
+        return heads, attributes, list(tables.values())
 
     def summary(self, view: Mapping[str, Any]) -> dict[str, Any]:
         return {
@@ -162,7 +91,7 @@ class AtomicState(ClassState):
             for name, value in view.items()
         }
 
-    def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
+    def restore(self, machine: object, chunks: Chunks, version: int = 1) -> None:
         """Set a new instance's state from a snapshot, which may have a dict in place of a table, or the reverse."""
         store: Store = getattr(machine, STORE)
         store.store_standing()
@@ -183,14 +112,22 @@ class AtomicState(ClassState):
                     restore_attribute(
                         b"".join(encode_as_dict(head.totals.rows, batches, self.saved_types[name]))
                     )
-                elif (select := store.row_filters.pop(name, None)) is not None:
-                    store.tables[name].rows.load(self._converted(name, head.signature, select(batches)))
-                elif name in self.tables and not needs_conversion(self.tables[name], head.signature):
-                    store.tables[name].rows.load_packed(batches.packed, head.totals)
                 elif name in self.tables:
-                    store.tables[name].rows.load(self._converted(name, head.signature, batches))
+                    self._restore_table(store, head, batches)
         except (msgspec.ValidationError, TypeError) as error:
             raise msgspec.ValidationError(f"{Mismatch.at(name, error)}{MIGRATION_ADVICE}") from None
+
+    def _restore_table(self, store: Store, head: TableHead, saved: SavedRows) -> None:
+        table = store.tables[head.name]
+        # Only the feature levels that share files ensure that a hook leaves its own stored rows unchanged.
+        is_own = store.restores_own_rows and saved.is_in_files and head.signature == table.type.signature
+        if (select := store.row_filters.pop(head.name, None)) is not None:
+            view = select(store, saved.load_into)
+            saved = SavedRows(view.totals, view)
+        if is_own or not needs_conversion(table.type, head.signature):
+            saved.load_into(table.rows)
+        else:
+            table.rows.load(self._converted(head.name, head.signature, saved))
 
     def _converted(self, name: str, signature: int | None, batches: Iterable[Batch]) -> Iterable[Batch]:
         """Return rows as this class would have written them."""
@@ -217,9 +154,7 @@ class AtomicState(ClassState):
         tables = [name for name in names if name in self.tables and name in before.table_names]
         self.restore(machine, before.encode_attributes(old, [name for name in names if name not in tables]))
         for name in tables:
-            rows: RowsView = before.view(old)[name]
-            store.tables[name].rows.load(rows.batches())
-            rows.file.close()
+            store.tables[name].rows.adopt(before.view(old)[name])
 
     def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
         view = self.view(machine)

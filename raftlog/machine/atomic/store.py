@@ -2,15 +2,16 @@
 
 import copy
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.core.versions import LEVEL, STORES_WHOLE_ROWS
 from raftlog.machine.atomic.key_codec import KeyCodec
 from raftlog.machine.atomic.level10 import Level10Transaction
-from raftlog.machine.atomic.row_file import RowFile
-from raftlog.machine.atomic.rows import Batch, Rows
+from raftlog.machine.atomic.record_file import TableFiles
+from raftlog.machine.atomic.rows import Rows, RowsView, Totals
 from raftlog.machine.atomic.sweeping import SweepingTransaction
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
 from raftlog.machine.atomic.value_codec import ValueCodec
@@ -30,25 +31,28 @@ class Store:
     """Tables and attributes as bytes.
 
     Code outside any call, such as `__init__` or a unit test, uses a standing transaction, which is stored before the
-    next call or capture. Other threads may read only `attributes`, the totals of the tables and `file.failure`.
+    next call or capture. Other threads may read only `attributes`, the totals of the tables and `files.failure`.
 
     Invariant: no object outlives its call, so a replica that has restored a snapshot has exactly the same state.
     """
 
     def __init__(self, codecs: Mapping[str, ValueCodec], tables: Mapping[str, TableType]) -> None:
-        self.file = RowFile()
-        self.tables = {
-            name: StoredTable(kind, Rows(self.file, number))
-            for number, (name, kind) in enumerate(tables.items())
-        }
+        self.files = TableFiles()
+        self.tables = {name: StoredTable(kind, Rows(self.files)) for name, kind in tables.items()}
         self.attributes: dict[str, bytes] = {}
         self.level = LEVEL
+        self.limit = 0
+        """The `Context.table_limit` for the next `run`. Hooks and migrations have none."""
         self._kind: type[Transaction] = SweepingTransaction
         # `__init__` runs before the feature level is known, and must build the same state in every release.
         self._standing: Transaction = Level10Transaction(Mode.BULK)
         self.transaction: Transaction = self._standing
-        self.row_filters: dict[str, Callable[[Iterable[Batch]], Iterable[Batch]]] = {}
-        """Selects the rows that the next restore loads into a table, for a split."""
+        self.row_filters: dict[str, Callable[[Store, Callable[[Rows], None]], RowsView]] = {}
+        """For a split: selects the rows that the next restore puts into a table, given a function that loads all."""
+        self.filtered: dict[str, tuple[object, Totals]] = {}
+        """The rule by which a table's rows were last selected, and the totals that it has left."""
+        self.restores_own_rows = False
+        """Whether the next restore gets a snapshot that this very code has written."""
         self._codecs = codecs
         self._containers: dict[str, Any] = {}
         """An empty copy of each special container that `__init__` has assigned, such as a `defaultdict`."""
@@ -57,6 +61,18 @@ class Store:
         """Run the following calls at this feature level."""
         self.level = level
         self._kind = SweepingTransaction if level >= STORES_WHOLE_ROWS else Level10Transaction
+
+    def use_folder(self, folder: Path) -> None:
+        """Keep the records in `folder` instead of in memory, also those that `__init__` has written."""
+        self.files.folder = folder
+        for table in self.tables.values():
+            table.rows.adopt(table.rows.view())
+
+    def close(self) -> None:
+        """Remove the files of the tables, as soon as no view needs them."""
+        self.files.failure = self.files.failure or "the tables have been replaced"
+        for table in self.tables.values():
+            table.rows.release()
 
     def keys_of(self, table: StoredTable) -> KeyCodec:
         """Return the codec with which a loop decodes keys."""
@@ -68,8 +84,9 @@ class Store:
 
         Raises:
             TypeError, TableLimitExceeded: a value cannot be stored, so nothing was.
-            LocalFailure: the file has failed, now or earlier.
+            LocalFailure: a file has failed, now or earlier.
         """
+        limit, self.limit = self.limit, 0
         if self._standing or type(self._standing) is not self._kind:
             self.store_standing()
         attributes = vars(machine)
@@ -80,7 +97,7 @@ class Store:
             if transaction.mode is Mode.COMMAND or transaction.mode is Mode.BULK:
                 if len(attributes) > known:
                     _reject_new_attributes(machine, known)
-                self._store(transaction)
+                self._store(transaction, limit)
             return result
         finally:
             if (
@@ -89,8 +106,8 @@ class Store:
                 self.transaction = self._standing
                 while len(attributes) > known:
                     attributes.popitem()
-            if self.file.failure:  # the user's code may have caught the exception
-                raise LocalFailure(self.file.failure)
+            if self.files.failure:  # the user's code may have caught the exception
+                raise LocalFailure(self.files.failure)
 
     def detached_copy(self) -> "Store":
         """Return a store with the last command's attributes, and only the sizes of the tables. For any thread."""
@@ -178,14 +195,15 @@ class Store:
             return data
         return codec.encode(as_plain_container(self.decode_attribute(name, data)))  # the container may sort
 
-    def _store(self, transaction: Transaction) -> None:
+    def _store(self, transaction: Transaction, limit: int = 0) -> None:
         values = transaction.attributes
         encoded = (
             {name: self.encode_attribute(name, values[name], transaction.is_strict) for name in tuple(values)}
             if values
             else values
         )
-        transaction.store_rows()
+        size = sum(table.rows.size for table in self.tables.values()) if limit else 0
+        transaction.store_rows(size, limit)
         self.attributes.update(encoded)
 
 

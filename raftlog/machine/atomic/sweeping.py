@@ -72,11 +72,11 @@ class SweepingTransaction(Transaction):
             self._unmeasured[slot] = codec
         return value
 
-    def store_rows(self) -> None:
+    def store_rows(self, total: int = 0, limit: int = 0) -> None:
         if self._sweeps:
             for table, opened in self._tables.items():
                 opened.held = _compare(table, opened.held)[0]
-        Transaction.store_rows(self)
+        Transaction.store_rows(self, total, limit)
 
     def _slot_to_assign(self, table: StoredTable, opened: OpenTable, key: bytes) -> Slot:
         if len(self._unmeasured) >= _MAX_UNMEASURED or (self._room < 0 and key not in opened.slots):

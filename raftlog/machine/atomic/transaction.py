@@ -151,8 +151,11 @@ class Transaction:
             if loop.start <= key < loop.stop:
                 loop.existed.setdefault(key, existed)
 
-    def store_rows(self) -> None:
-        """Store the changed rows, or raise TypeError or `TableLimitExceeded` before storing any."""
+    def store_rows(self, total: int = 0, limit: int = 0) -> None:
+        """Store the changed rows, or raise TypeError or `TableLimitExceeded` before storing any.
+
+        With a `limit`, the tables, which have `total` bytes, must not grow beyond that.
+        """
         for check in self.checks:
             check()
         changes: list[tuple[Rows, list[tuple[bytes, bytes | None]]]] = []
@@ -165,6 +168,13 @@ class Transaction:
                     changed.append((key, data))
                     if (size := size + ROW_OVERHEAD + len(key) + len(data or b"")) > limits.MAX_CHANGED_BYTES:
                         self._check_size(table, size)
+        if limit and total + size > limit:
+            growth = {
+                table.type.place: sum(_size(key, data) - _size(key, rows.get(key)) for key, data in changed)
+                for table, (rows, changed) in zip(self._tables, changes, strict=True)
+            }
+            if (after := total + sum(growth.values())) > max(total, limit):
+                raise TableLimitExceeded(max(sorted(growth), key=growth.__getitem__), "disk", after, limit)
         for rows, changed in changes:
             changed.sort()
             for key, data in changed:
@@ -214,6 +224,10 @@ class Transaction:
         if len(data) > limits.MAX_ROW_BYTES and data is not slot.stored:
             raise TableLimitExceeded(table.place, "row", len(data), limits.MAX_ROW_BYTES)
         return data
+
+
+def _size(key: bytes, data: bytes | None) -> int:
+    return 0 if data is None else len(key) + len(data)
 
 
 def scan(

@@ -151,6 +151,7 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
                 return apply(self, command, context)
             if store.level != context.level:
                 store.set_level(context.level)
+            store.limit = context.table_limit
             return store.run(self, _COMMAND, attempt, self, command, context)
         except TableLimitExceeded as error:
             context.begin_again()
@@ -210,11 +211,11 @@ def _reach_feature_level(self: Any, level: int) -> None:
 
 
 def _use_scratch_folder(self: Any, folder: Path) -> None:
-    self._raftlog_store.file.use_folder(folder)
+    self._raftlog_store.use_folder(folder)
 
 
 def _remove_scratch_files(self: Any) -> None:
-    self._raftlog_store.file.close()
+    self._raftlog_store.close()
 
 
 def _detached_copy(self: Any) -> object:

@@ -6,6 +6,7 @@ of its call, and a timer without a key runs in every child.
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
+from typing import Any
 
 import msgspec
 import xxhash
@@ -13,7 +14,7 @@ import xxhash
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
-from raftlog.machine.dividing.workspace import Workspace
+from raftlog.machine.dividing.workspace import Pieces, Workspace
 from raftlog.machine.division import NotDivisible, Owns, keep_keys, skip_foreign_rows
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, call_in, shard_of
@@ -30,8 +31,8 @@ class ChildState(msgspec.Struct, frozen=True):
     group: GroupId
     digest: int
     """The digest of the whole state, with which the child's running digest begins."""
-    pieces: Collection[bytes]
-    """The snapshot's stream, which is readable until its `Workspace` is closed."""
+    pieces: Collection[Any]
+    """The snapshot's `Pieces`, which are readable until its `Workspace` is closed."""
 
 
 class Division:
@@ -49,19 +50,19 @@ class Division:
         """The shards that each copy of the parent's state keeps."""
 
     def of_snapshot(
-        self, parent: Applier, pieces: Collection[bytes], workspace: Workspace | None = None
+        self, parent: Applier, pieces: Pieces, workspace: Workspace | None = None
     ) -> Iterator[ChildState]:
         """Yield all children of a serialized state of `parent`, which stays unchanged."""
         workspace = workspace or Workspace(parent.class_versions.make)
         for part in self.parts:
             yield from self.of_copy(self.copy_for(part, parent.group, pieces, workspace), part, workspace)
 
-    def copy_for(
-        self, part: Sequence[int], group: GroupId, pieces: Collection[bytes], workspace: Workspace
-    ) -> Applier:
+    def copy_for(self, part: Sequence[int], group: GroupId, pieces: Pieces, workspace: Workspace) -> Applier:
         """Restore a parent's snapshot for `of_copy` with the same part."""
         owns = Owns(part, self._children, self._shards)
-        return workspace.restore(group, pieces, partial(skip_foreign_rows, owns))
+        return workspace.restore(
+            group, pieces, partial(skip_foreign_rows, owns, preparation=workspace.preparation)
+        )
 
     def of_copy(
         self, copy: Applier, part: Sequence[int], workspace: Workspace | None = None

@@ -7,16 +7,23 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
+from typing import TypeAlias
 
 from xxhash import xxh3_64_intdigest
 
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.group_state import StateView
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.machine.saving.stream_format import Chunk
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.state_kinds import access_to
+from raftlog.machine.state_kinds import Preparation, access_to
 from raftlog.machine.state_machine import StateMachine
+
+Pieces: TypeAlias = Collection[bytes | SharedFile]
+"""A snapshot's stream. It has files only in a workspace with a preparation."""
 
 
 class Workspace:
@@ -26,9 +33,17 @@ class Workspace:
     """
 
     def __init__(
-        self, make: Callable[[], StateMachine], scratch: Path | None = None, skipped: Iterable[CommandId] = ()
+        self,
+        make: Callable[[], StateMachine],
+        scratch: Path | None = None,
+        skipped: Iterable[CommandId] = (),
+        preparation: Preparation | None = None,
     ) -> None:
-        """Keep all files in a new folder under `scratch`. With None, everything stays in memory."""
+        """Keep all files in a new folder under `scratch`. With None, everything stays in memory.
+
+        With a `preparation`, the copies and snapshots share the files of tables.
+        """
+        self.preparation = preparation
         self._make = make
         self._skipped = tuple(skipped)
         self._copies: list[Applier] = []
@@ -45,14 +60,20 @@ class Workspace:
             return list(pieces)
         return _StreamFile(self.folder / f"{next(self._numbers)}.snapshot", self._until_failure(pieces))
 
-    def save_state(self, applier: Applier) -> Collection[bytes]:
+    def save_state(self, applier: Applier) -> Pieces:
         """Keep a snapshot of a copy."""
-        return self.save(applier.write(applier.capture()))
+        return self.save_view(applier, applier.capture())
+
+    def save_view(self, applier: Applier, view: StateView) -> Pieces:
+        """Keep a snapshot of a captured state."""
+        return (
+            self.save(applier.write(view)) if self.preparation is None else list(applier.write_shared(view))
+        )
 
     def restore(
         self,
         group: GroupId,
-        pieces: Iterable[bytes],
+        pieces: Iterable[bytes | SharedFile],
         prepare: Callable[[StateMachine], None] = lambda machine: None,
     ) -> Applier:
         """Return a new copy with the state in a snapshot. `prepare` sees each new instance of the newest class."""
@@ -69,7 +90,7 @@ class Workspace:
         copy.restore(self._until_failure(pieces))
         return copy
 
-    def discard(self, item: Applier | Collection[bytes]) -> None:
+    def discard(self, item: Applier | Pieces) -> None:
         """Free a copy or a snapshot early."""
         if isinstance(item, _StreamFile):
             with _disk_failures():
@@ -94,7 +115,7 @@ class Workspace:
         self.cancel()
         _remove(self._copies, self.folder)
 
-    def _until_failure(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+    def _until_failure(self, pieces: Iterable[Chunk]) -> Iterator[Chunk]:
         for piece in pieces:
             if self._failure:
                 raise LocalFailure(self._failure)

@@ -16,6 +16,7 @@ import msgspec
 from raftlog.machine import inheritance
 from raftlog.machine.saving import plain_data
 from raftlog.machine.saving.attributes import ClassState, attributes_of, can_save
+from raftlog.machine.saving.stream_format import Chunk
 from raftlog.machine.serialization import MachineRefused
 from raftlog.util.annotations import annotations_of
 
@@ -223,15 +224,16 @@ def detect_composed(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
     return _detect(_is_composed, chunks)
 
 
-def detect_tables(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
+def detect_tables(chunks: Iterable[Chunk]) -> tuple[bool, Iterator[Chunk]]:
     """Return whether a class with a `Table` has written the chunks, and an iterator over all of the chunks."""
     return _detect(lambda first: first.startswith(TABLES_MAGIC), chunks)
 
 
-def _detect(matches: Callable[[bytes], bool], chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
+def _detect(matches: Callable[[bytes], bool], chunks: Iterable[Chunk]) -> tuple[bool, Iterator[Chunk]]:
     chunks = iter(chunks)
     first = next(chunks, None)
-    return (False, chunks) if first is None else (matches(first), chain((first,), chunks))
+    is_match = matches(first) if isinstance(first, bytes) else False
+    return is_match, chunks if first is None else chain((first,), chunks)
 
 
 def _is_composed(first: bytes) -> bool:

@@ -1,10 +1,10 @@
 """`Takeover`: restores a snapshot of other code with this class, and checks that the state has lost nothing.
 
-A node takes over twice: in a rehearsal, and again while commands wait for the switch. Both stream the snapshot. The
-second time, the node decodes and checks only the rows of dicts, lists and tables near those that have changed.
+A node takes over in one or more rehearsals, and again while commands wait for the switch. All stream the snapshot.
+After the first, the node decodes and checks only the rows of dicts, lists and tables near those that have changed.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from itertools import chain
@@ -25,7 +25,13 @@ from raftlog.machine.method import Call
 from raftlog.machine.saving.encoded_values import Data, ValueReader
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import PARTS_KEY, detect_composed, detect_tables
-from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader, write_stream
+from raftlog.machine.saving.stream_format import (
+    FORMAT,
+    SnapshotHead,
+    SnapshotRefused,
+    StreamReader,
+    write_stream,
+)
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import discard_machine, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
@@ -39,7 +45,7 @@ from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
 
 if TYPE_CHECKING:
-    from raftlog.machine.atomic.state import SavedRows, TableHead
+    from raftlog.machine.atomic.table_stream import SavedRows, TableHead
     from raftlog.machine.taking_over.table_takeover import TableTakeover
 
 __all__ = ["NameReplaced", "StateLost", "TakenOver", "Takeover"]
@@ -68,12 +74,12 @@ class TakenOver(NamedTuple):
         if (saving := unwrapped_machine(self.state.machine)._state) is None or not saving.by_name:
             yield from filter(None, [_composed_content(head, reader.parts_and_files())])
             return
-        has_tables, chunks = detect_tables(reader.parts())
+        has_tables, chunks = detect_tables(reader.parts_and_files())
         if has_tables:
-            from raftlog.machine.atomic.state import with_tables_as_dicts
+            from raftlog.machine.atomic.table_stream import with_tables_as_dicts
 
             chunks = with_tables_as_dicts(chunks, dict.fromkeys(self.affected_tables))
-        yield from chunks
+        yield from cast("Iterator[bytes]", chunks)
 
 
 class Takeover:
@@ -99,6 +105,8 @@ class Takeover:
         self._names = names
         self._writer: tuple[int, StoredNames] | None = None
         """The class version and the names of the code that has written the last snapshot, if that has passed."""
+        self.on_progress: Callable[[str, float], None] = lambda table, share: None
+        """Gets the converted share of a table. It may raise LocalFailure to end the work."""
         self._meanings: ChangedMeanings
         self._losses: Losses
         self._attributes: AttributeTakeover | None
@@ -128,7 +136,7 @@ class Takeover:
             applier.run_isolated(self._begin, cls, names, version)
         self._writer = writer
         with ExitStack() as on_failure:
-            on_failure.callback(self._forget)
+            on_failure.callback(self.forget)
             if cls._state is not None and cls._state.by_name:
                 state = self._restore_by_name(pieces, on_failure, is_rehearsal=is_rehearsal)
             elif is_composed:
@@ -147,7 +155,7 @@ class Takeover:
     def _begin(self, cls: type[StateMachine], names: StoredNames, version: int) -> None:
         """Prepare for the snapshots of another code."""
         versions = self._applier.class_versions
-        self._forget()
+        self.forget()
         self._meanings, self._losses = ChangedMeanings(names, versions.newest, version), self._new_losses()
         for old, new in self._meanings.renames.items():
             self._losses.add(Change(Kind.REMOVED, f"the name {old} (its values are now {new})"))
@@ -155,7 +163,8 @@ class Takeover:
             make = versions.make if cls is versions.newest else cls
             self._attributes = AttributeTakeover(cls, make, self._meanings, self._losses, self._shown)
 
-    def _forget(self) -> None:
+    def forget(self) -> None:
+        """Free what the rehearsals have prepared."""
         self._writer = self._attributes = self._tables = None
 
     def _rebuild(self, pieces: Iterable[bytes | SharedFile], on_failure: ExitStack) -> RestoredState:
@@ -175,18 +184,19 @@ class Takeover:
     ) -> RestoredState:
         reader = StreamReader(pieces)
         head, built_in = reader.head(), list(reader.parts())
-        had_tables, parts = detect_tables(reader.parts())
+        had_tables, parts = detect_tables(reader.parts_and_files())
         tables: Iterable[tuple[TableHead, SavedRows]] = ()
-        values = ValueReader(parts)
+        values = ValueReader(cast("Iterator[bytes]", parts))
         if had_tables:
-            from raftlog.machine.atomic.state import read_saved
+            from raftlog.machine.atomic.table_stream import read_saved
 
             try:
-                attributes, tables = read_saved(parts)
+                attributes, _, tables = read_saved(parts)
             except ValueError as error:
                 raise SnapshotRefused(str(error)) from error
             values = ValueReader([_encode(attributes)])
-        state = self._rebuild(write_stream(head, (built_in, [map_head(0)])), on_failure)
+        empty = write_stream(msgspec.structs.replace(head, format=FORMAT), (built_in, [map_head(0)]))
+        state = self._rebuild(empty, on_failure)
         fill = partial(self._fill, is_rehearsal=is_rehearsal)
         self._applier.run_isolated(fill, unwrapped_machine(state.machine), values, tables)
         if next(parts, None) is not None:
@@ -249,7 +259,9 @@ class Takeover:
         assert self._attributes is not None, "the class has a table"
         self._tables = self._tables or TableTakeover(self._applier.class_versions.folder)
         rows = msgspec.Raw(saved) if isinstance(saved, bytes) else saved
-        self._tables.load(machine, name, rows, self._attributes, is_rehearsal=is_rehearsal)
+        self._tables.load(
+            machine, name, rows, self._attributes, partial(self.on_progress, name), is_rehearsal=is_rehearsal
+        )
 
     def _restore_composed(self, pieces: Sequence[bytes | SharedFile], on_failure: ExitStack) -> RestoredState:
         """Restore a class whose base classes save themselves, and check the attributes that it adds to them."""

@@ -13,6 +13,9 @@ from raftlog.util.units import format_size
 
 LARGE_ATTRIBUTE_BYTES: Final = 256 << 10
 """The size from which a plain attribute costs each call milliseconds."""
+CHECK_SECONDS = 3600.0
+MIN_CHECK_PAUSE = 10.0
+"""The time in which all files of a group's tables are verified once, and the min seconds between two files."""
 _REPEAT_SPAN: Final[Micros] = 60_000_000
 
 
@@ -26,7 +29,7 @@ class TableWatch:
         self._last_failure: tuple[Micros, str] | None = None
 
     def follow_state(self) -> None:
-        """Delete the file of a state that the applier has replaced, and watch the new state. Nothing may be running."""
+        """Delete the files of a state that the applier has replaced, and watch the new one. Nothing may be running."""
         if (machine := self._applier.machine) is not self.state.machine:
             self.state.release()
             self.state = access_to(machine)

@@ -38,6 +38,7 @@ from raftlog.node.replica_health import ReplicaHealth
 from raftlog.node.results.expected_results import describe_changes
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.node.state.standing import Standing
+from raftlog.node.table_space import TableSpace
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 
@@ -74,6 +75,7 @@ class Deployer:
         self._inherited: Deployment | None = None
         """The deployment in the backup that the history has begun with, if the node has seen that."""
         self.marks = replica.marks
+        self.table_space = TableSpace(replica)
         self.standby: Standby | None = None
         self._last_standby: Standby | None = None
         """The standby from before a fetched snapshot, whose findings the next one keeps."""
@@ -373,7 +375,8 @@ class Deployer:
             yield Condition(Notice.DEPLOYMENT_WAITS, problem)
         if self.standby is not None:
             yield Condition(
-                Problem.CODE_NOT_IN_FORCE, "its code is not in force, so it only votes and stores entries"
+                Problem.CODE_NOT_IN_FORCE,
+                f"its code is not in force, so it only votes and stores entries{self.standby.progress}",
             )
         elif changes := self._cause_of_divergence:
             yield Condition(
@@ -593,6 +596,7 @@ class Deployer:
             lacks_code=Standing.STOPPED in replica.standings,
             surroundings=self._surroundings if introduces else None,
             evidence=None if may.apply else replica.evidence(state.snapshot.index),
+            table_limit=self.table_space.own_limit,
         )
 
     def _introduces(self, *, is_usable: bool) -> bool:
@@ -699,6 +703,7 @@ class Deployer:
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
                 self._log_acceptance(switching, now)
                 self.marks.lead(reports, now)
+                self.table_space.lead(reports, now)
         elif standby is not None and (
             runners := [node for node, each in reports.items() if each.stage is Stage.RUNS and each.has_state]
         ):

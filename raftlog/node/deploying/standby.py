@@ -29,9 +29,10 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.event import Emitted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.state_kinds import discard_machine
+from raftlog.machine.state_kinds import discard_machine, traits_of
 from raftlog.machine.taking_over.old_state import Progress, Setup
 from raftlog.machine.taking_over.takeover import TakenOver
+from raftlog.node.applying.rounds import MIN_ROUND_PAUSE, needs_another_round
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.takeover_check import MANUAL, Rejected, TakeoverCheck
@@ -153,7 +154,11 @@ class Standby:
         self._searched_to: Index = 0
         self._busy_since: Micros | None = None
         self._rehearsed_at: Micros | None = None
-        """When the running rehearsal got its last piece."""
+        """When the running rehearsal got its last piece, or was last seen to have converted more rows."""
+        self._converted: tuple[str, float] | None = None
+        self._has_tables = traits_of(replica.applier.class_versions.newest).shares_rows
+        self._last_rehearsal: tuple[Index, Micros, Micros] | None = None
+        """The index of the helper's state that was rehearsed last, how long that took, and when it ended."""
         self._crossed_state: RestoredState | None = None
         self._looked_at: EntryId | None = None
         """The entry after the base, once it is known not to be a switch to the node's own code."""
@@ -218,6 +223,13 @@ class Standby:
             state_verified_to=self._base_index if replay is None else max(replay.state_to, self._base_index),
             is_exact=replay is not None and replay.is_exact,
         )
+
+    @property
+    def progress(self) -> str:
+        """A clause about the conversion of a table that is running, or ""."""
+        if (converted := self._takeover.converted) is None:
+            return ""
+        return f"; it has converted {converted[1]:.0%} of the table {converted[0]}"
 
     @property
     def problem(self) -> str:
@@ -306,6 +318,8 @@ class Standby:
                 attempts = 0
             except OldCodeUnusable as error:
                 attempts += 1
+                if not isinstance(error, _Unproved) and await self._has_replaced_damaged_base():
+                    return
                 if isinstance(error, _Unproved) or self._replay is None or attempts >= _MAX_ATTEMPTS:
                     self._give_up_state(error)
                     code = None
@@ -316,6 +330,8 @@ class Standby:
                 if isinstance(error, LogDamaged) and self._base is not None:
                     self._replica.replace_damaged(self._base, error)
                     return
+                if isinstance(error, LocalFailure) and await self._has_replaced_damaged_base():
+                    return
                 self._failure = f"it cannot prepare for its new code, and tries again: {error}"
                 self._on_event(self._failure, WARNING)
                 await asyncio.sleep(_RETRY_SECONDS)
@@ -324,6 +340,18 @@ class Standby:
                 if self._replay is not None:
                     self._replay.helper.close()
                 self._replay = self._busy_since = None
+
+    async def _has_replaced_damaged_base(self) -> bool:
+        """Verify the files of the base's tables after a failure. If one is damaged, this standby ends."""
+        if (base := self._base) is not None and base.shared and self._replica.snapshot_schedule.shares_rows:
+            try:
+                await self._context.wal.snapshots.verify(base)
+            except LogDamaged as damage:
+                self._replica.replace_damaged(base, damage)
+                return True
+            except DiskError:
+                pass  # the next attempt meets that error too
+        return False
 
     # -- with a helper
 
@@ -368,9 +396,13 @@ class Standby:
                 await self._cross(self.crossing, replay)
             elif self._should_rehearse and (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries):
                 if self._state.log.term_at(replay.index) == self._state.term:  # no later switch is committed
-                    await self._rehearse(replay.helper.write())
+                    await self._rehearse(replay.helper.write(), replay.index)
+                    rounds = 0
                 elif not has_entries:
                     await self._wait()
+            elif self._should_rehearse_again(replay) and (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries):
+                await self._rehearse(replay.helper.write(), replay.index)
+                rounds = 0
             elif not has_entries:
                 await self._wait()
         if replay.index > self._base_index:
@@ -576,6 +608,9 @@ class Standby:
     @property
     def _should_compact(self) -> bool:
         """A fetched snapshot ends a rehearsal, so that a large state under load would never finish one."""
+        converted = self._takeover.converted
+        if self._rehearsed_at is not None and converted != self._converted:
+            self._rehearsed_at, self._converted = self._now, converted
         is_rehearsing = self._rehearsed_at is not None and self._now - self._rehearsed_at < _STALL_TIME
         return not is_rehearsing and self._replica.snapshot_schedule.is_log_long
 
@@ -616,6 +651,8 @@ class Standby:
             self._has_stood_in |= not replay.is_reliable
             await self._cross(crossing, replay)
         except OldCodeUnusable as error:
+            if isinstance(error.__cause__, LocalFailure):  # this says nothing about the replay
+                raise error.__cause__ from None
             self.cannot_cross, self.stage, self.has_unproved_replay = crossing.at, Stage.FAILED, True
             self._witness = crossing.witness
             self._fail(
@@ -631,6 +668,15 @@ class Standby:
     def _should_rehearse(self) -> bool:
         return self.may_prepare and self.stage is Stage.PREPARING
 
+    def _should_rehearse_again(self, replay: _Replay) -> bool:
+        """Return whether to bring the prepared tables up to date, so that a crossing finds few rows changed."""
+        if self._last_rehearsal is None or self.crossing is not None or replay.next_code is not None:
+            return False
+        index, duration, ended_at = self._last_rehearsal
+        is_due = replay.index > index and self._now >= ended_at + max(MIN_ROUND_PAUSE, duration)
+        # A rehearsal would share its objects with a state that has crossed, and may be about to take over.
+        return is_due and self.may_prepare and self.stage is Stage.READY and self._crossed_state is None
+
     @property
     def _is_asked_to_cross(self) -> bool:
         crossing = self.crossing
@@ -639,7 +685,11 @@ class Standby:
         takes_part = self.stage is Stage.READY or (crossing.is_orphaned and self.stage is not Stage.FAILED)
         return takes_part and self._applier.gate.may_run(crossing.code)
 
-    async def _rehearse(self, pieces: AsyncIterator[bytes | SharedFile]) -> bool:
+    async def _rehearse(
+        self, pieces: AsyncIterator[bytes | SharedFile], helper_at: Index | None = None
+    ) -> bool:
+        """Return whether the own class can take over a state. That of a helper at an index may need further rounds."""
+
         async def watched() -> AsyncIterator[bytes | SharedFile]:
             async for piece in pieces:
                 self._rehearsed_at = self._now
@@ -651,7 +701,12 @@ class Standby:
                 return False
         finally:
             self._rehearsed_at = None
-        self.stage, self.crossing_time = Stage.READY, self._now - began
+        earlier, self.crossing_time = self._last_rehearsal, self._now - began
+        if helper_at is not None and self._has_tables:
+            self._last_rehearsal = helper_at, self.crossing_time, self._now
+            if self.stage is Stage.READY or needs_another_round(self.crossing_time, earlier and earlier[1]):
+                return True
+        self.stage = Stage.READY
         self._on_event("its new code can take over the state", {"code": str(self._applier.gate.code)})
         self._context.schedule_full_run()
         return True

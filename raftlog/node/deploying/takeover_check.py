@@ -1,6 +1,7 @@
 """`TakeoverCheck`: hands snapshots of other code to the node's class, and reports what that class fails at or drops."""
 
-from collections.abc import AsyncIterator
+import weakref
+from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from typing import Final
 
@@ -8,6 +9,7 @@ from raftlog.core.deployment import Marked
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.machine.code.sources import serializer_of
+from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
@@ -28,10 +30,26 @@ class TakeoverCheck:
         self._context = replica.context
         self._applier = replica.applier
         self._takeover = Takeover(replica.applier, accepts_loss=accepts_loss)
+        weakref.finalize(self, self._takeover.forget)  # it has reference cycles, and keeps files
+        self.converted: tuple[str, float] | None = None
+        """The table that is being converted, and the share of its rows that is done."""
 
     async def restore(self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool) -> TakenOver:
         """Restore a snapshot's stream with the node's own class. Raises Rejected."""
-        restore = self._takeover.rehearse if is_rehearsal else self._takeover.restore
+        takeover, is_wanted = self._takeover, True
+
+        def on_progress(table: str, share: float) -> None:
+            if not is_wanted:
+                raise LocalFailure("the conversion of the tables is no longer needed")
+            self.converted = table, share
+
+        def restore(arriving: Iterable[bytes | SharedFile]) -> TakenOver:
+            takeover.on_progress = on_progress
+            try:
+                return takeover.rehearse(arriving) if is_rehearsal else takeover.restore(arriving)
+            finally:
+                takeover.on_progress, self.converted = lambda table, share: None, None
+
         try:
             return await self._context.offload.feed(pieces, restore)
         except (SnapshotRefused, StateLost) as error:
@@ -40,6 +58,8 @@ class TakeoverCheck:
                 approval = self._applier.gate.code.id_of_all_hosts
                 reason += f". If that is intended, start the nodes with --accept-code {approval}"
             raise Rejected(f"{reason} ({MANUAL})") from error
+        finally:
+            is_wanted = False
 
     async def digests_of(self, state: RestoredState) -> Marked:
         """Return the digests of a state that the node's class has restored, and that is not in use yet."""

@@ -14,7 +14,7 @@ capture is checked in the node's own memory, and therefore only up to `MAX_VERIF
 """
 
 import asyncio
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from typing import Any
 
@@ -23,6 +23,7 @@ import msgspec
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.live_rows import without_table_files
 from raftlog.machine.applying.snapshot_check import SnapshotNotRestorable, verify_snapshot
 from raftlog.machine.code.fingerprint import own_fingerprint
 from raftlog.machine.local_failure import LocalFailure
@@ -233,6 +234,31 @@ async def snapshot_by_capture(
         raise SnapshotNotTaken(
             f"the state machine could not be serialized: {describe_error(error)}"
         ) from error
+
+
+async def export_live_rows(
+    context: GroupContext, source: Manifest, on_bytes: Callable[[int], None]
+) -> Manifest:
+    """Write an export of a snapshot that has only the live rows of its tables, in place of their files.
+
+    Raises:
+        SnapshotNotTaken: reading or writing failed.
+    """
+    snapshots, id = context.wal.snapshots, context.wal.snapshots.new_id()
+    writer = snapshots.begin(source.group, source.meta, id)
+    try:
+        pieces = without_table_files([piece async for piece in snapshots.stream(source)])
+        while (piece := await context.offload.run(partial(next, pieces, None))) is not None:
+            on_bytes(len(piece))
+            await writer.write(piece)
+        snapshots.add_export(manifest := await writer.finish(source.digest))
+    except SnapshotNotTaken:
+        await _remove_attempt(snapshots, id)
+        raise
+    except (DiskError, LogDamaged, LocalFailure, ValueError) as problem:
+        await _remove_attempt(snapshots, id)
+        raise SnapshotNotTaken(f"the rows of a snapshot could not be exported: {problem}") from problem
+    return manifest
 
 
 def _unrestorable_message(problem: Exception) -> str:

@@ -16,6 +16,7 @@ import msgspec
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.raft import Raft
+from raftlog.core.versions import SHARES_TABLES
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
 from raftlog.machine.code.dependencies import libraries
@@ -39,12 +40,13 @@ from raftlog.node.snapshots.builders import (
     StatePoint,
     StateTooLarge,
     StateUnconfirmed,
+    export_live_rows,
     snapshot_by_capture,
     snapshot_by_replay,
 )
 from raftlog.node.snapshots.retention import Retention, SinceSnapshot
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
-from raftlog.storage.snapshots import MAX_HELD, Manifest
+from raftlog.storage.snapshots import HOLD_TIME, MAX_HELD, Manifest, SnapshotDamaged, SnapshotId
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error
@@ -173,6 +175,21 @@ class SnapshotSchedule:
         self._applier = applier
         self._dropped = deque([0] * KEPT_SNAPSHOTS, maxlen=KEPT_SNAPSHOTS)
         """The state machine's total bytes of deleted files, as of each of the last snapshots."""
+        lineage = list(_lineage(applier.class_versions.newest))
+        # A class that shares no files itself may have inherited the snapshots of a class with tables.
+        self.shares_rows = any(traits_of(each).shares_rows for each in lineage) or not any(
+            traits_of(each).shares_own_files for each in lineage
+        )
+        """Whether any files in the group's snapshots are those of tables."""
+        self._replay_cost = 0
+        """The state's `replay_cost` at the last snapshot."""
+        self._is_early = self._has_been_early = False
+        """Whether only that cost makes the next snapshot due, and whether that was ever so."""
+        self._previous_start: Index = 0
+        """The last snapshot but one, not counting the early ones, which must not shorten the log."""
+        self._to_export: dict[SnapshotId, Manifest] = {}
+        self.on_unreadable: Callable[[], None] = lambda: None
+        """Called if the files of a snapshot may be damaged."""
         self.problem: str | None = None
         """A warning for operators about the last attempt, if that attempt needs attention."""
         self._captured = deque[_CapturedCheckpoint](maxlen=MAX_HELD)
@@ -251,9 +268,16 @@ class SnapshotSchedule:
     def adopt(self, manifest: Manifest) -> None:
         """Report a durable snapshot that a standby has stored."""
         now = self._context.clock.monotonic()
-        self._since = SinceSnapshot(manifest.meta.last.index, now)
+        self._count_from(manifest.meta.last.index, now)
         self._raft.snapshot_taken(manifest.meta.last, now)
         self._context.start_background(self.compact())
+
+    def _count_from(self, index: Index, now: Micros) -> None:
+        self._previous_start, self._since = self._since.index, SinceSnapshot(index, now)
+
+    def on_state_replaced(self) -> None:
+        """Count the work of the new state, which is about to begin."""
+        self._replay_cost = 0
 
     async def compact(self) -> None:
         """Drop the snapshots and entries that a standby no longer needs."""
@@ -296,6 +320,57 @@ class SnapshotSchedule:
         self._busy, self._written = True, 0
         self._idle.clear()
         return self._make(maker, is_export=True)
+
+    def copy_of(self, manifest: Manifest) -> Manifest | None:
+        """Return what backups and archives get of a snapshot: itself, or an export with only the live rows.
+
+        Return None if that export does not exist.
+        """
+        if not (manifest.shared and self.shares_rows):
+            return manifest
+        exports = self._context.wal.snapshots.exports(self._group)
+        return next(
+            (each for each in exports if (each.meta, each.digest) == (manifest.meta, manifest.digest)), None
+        )
+
+    def request_copy(self, manifest: Manifest) -> Manifest | None:
+        """Return `copy_of` a snapshot, and keep it for a while. If that is None, write the export soon."""
+        copy = self.copy_of(manifest)
+        if copy is None:
+            self._to_export[manifest.id] = manifest
+            self._context.schedule_full_run()
+        if copy is not manifest:
+            self._context.wal.snapshots.record_sent(copy or manifest, self._context.clock.monotonic())
+        return copy
+
+    def begin_copy(self) -> Coroutine[object, object, object] | None:
+        """Start an export that `request_copy` has asked for. Return None if none is due."""
+        while self._to_export and not self._busy:
+            source = self._to_export.pop(next(iter(self._to_export)))
+            if self.copy_of(source) is None and self._context.wal.snapshots.find(source.id) is not None:
+                self._busy, self._written = True, 0
+                self._idle.clear()
+                return self._make(partial(self._export_live_rows, source), is_export=True)
+        return None
+
+    async def _export_live_rows(self, source: Manifest) -> Manifest:
+        try:
+            export = await export_live_rows(self._context, source, self._count_bytes)
+        except SnapshotNotTaken as reason:
+            self._to_export.pop(source.id, None)
+            if isinstance(reason.__cause__, LocalFailure | SnapshotDamaged):
+                self.on_unreadable()
+            raise
+        self._context.start_background(self._remove_when_unread(export))
+        return export
+
+    async def _remove_when_unread(self, export: Manifest) -> None:
+        """Free an export's space, which a group without further snapshots would keep for ever."""
+        snapshots = self._context.wal.snapshots
+        while export in snapshots.exports(self._group):
+            await asyncio.sleep(HOLD_TIME / 2e6)
+            with suppress(DiskError):  # the next start removes the rest
+                await snapshots.remove_exports(self._group, now=self._context.clock.monotonic())
 
     async def _finish_export(self, manifest: Manifest) -> None:
         """Remove the earlier exports that nobody is reading, or all exports if the state is being replaced."""
@@ -365,6 +440,19 @@ class SnapshotSchedule:
 
     def due(self, now: Micros) -> bool:
         """Return whether a snapshot is due. Also abort a running replay that has fallen too far behind."""
+        if self._is_due_by_log(now):
+            self._is_early = False
+            return True
+        if not self.shares_rows or self._busy or now < max(self._not_before, self._cooldown_until):
+            return False
+        # A short entry may change many rows, and each change of a row writes a whole record.
+        cost = access_to(self._applier.machine).replay_cost - self._replay_cost
+        self._is_early = (
+            cost >= self._retention.bytes and self._raft.state.membership.versions.level >= SHARES_TABLES
+        )
+        return self._is_early
+
+    def _is_due_by_log(self, now: Micros) -> bool:
         if self._busy and self._since.overdue(self._retention, _OVERTAKEN_FACTOR):
             self._overtaken.set()
         if self._captured and not self._busy:
@@ -433,18 +521,23 @@ class SnapshotSchedule:
             return self._begin_checkpoint(self._captured.popleft(), now)
         wal, index = self._context.wal, applier.applied.index
         self._dropped.append(applier.dropped_bytes)
+        self._replay_cost = access_to(applier.machine).replay_cost
+        is_early, self._is_early = self._is_early and not self._requested, False
         snapshots = wal.snapshots.all(self._group)
         # Only the compaction is left to do if all retained snapshots are at this index, or a removal has failed.
         all_current = len(snapshots) >= KEPT_SNAPSHOTS and snapshots[-KEPT_SNAPSHOTS].meta.last.index == index
         if all_current or (self._has_leftovers and not self._beyond_newest):
-            self._since, self._busy = SinceSnapshot(index, now), True
+            self._count_from(index, now)
+            self._busy = True
             return self._clean_up()
         meta = SnapshotMeta(applier.applied, self._raft.state.membership_at(index), applier.log_time)
         maker = self._choose_maker(applier, StatePoint(meta, applier.digest, earlier_state), now)
         if maker is not None:
             self._busy, self._requested, self._written = True, False, 0
             self._idle.clear()
-            self._since = SinceSnapshot(index, now)
+            self._has_been_early |= is_early
+            if not is_early:
+                self._count_from(index, now)
         return None if maker is None else self._make(maker)
 
     def _begin_checkpoint(
@@ -455,7 +548,7 @@ class SnapshotSchedule:
         self._dropped.append(captured.dropped_bytes)
         self._busy, self._writing_checkpoint, self._written = True, captured.entry, 0
         self._idle.clear()
-        self._since = SinceSnapshot(captured.entry, now)
+        self._count_from(captured.entry, now)
         return self._make(captured.maker)
 
     def _choose_maker(self, applier: Applier, point: StatePoint, now: Micros) -> SnapshotMaker | None:
@@ -490,19 +583,11 @@ class SnapshotSchedule:
             # 0.3.0 kept such snapshots, and without them the log would grow until the disk is full.
             self.restore_warning = text
             self._on_event(text, {"group": self._group, **WARNING})
-        pieces = self._count_pieces(applier.write_shared(view), None if replay is None else max_captured)
+        is_copied = point.is_export and traits_of(type(applier.machine)).shares_rows
+        write = applier.write if is_copied else applier.write_shared
+        pieces = self._count_pieces(write(view), None if replay is None else max_captured)
         capture = partial(snapshot_by_capture, self._context, self._group, pieces, point, applier)
-        if (release := access_to(applier.machine).view_releaser(view.machine)) is not None:
-            return partial(self._release_on_failure, capture, release)
         return capture if replay is None else partial(_capture_or_replay, capture, replay)
-
-    async def _release_on_failure(self, capture: SnapshotMaker, release: Callable[[], None]) -> Manifest:
-        """Take a snapshot. An exception may outlive its attempt, and a half-read view would keep a WAL growing."""
-        try:
-            return await capture()
-        except SnapshotNotTaken:
-            await self._context.offload.run(release)
-            raise
 
     def _replay_maker(self, point: StatePoint) -> SnapshotMaker | None:
         """Return a function that takes the snapshot by replay, or None if replay is unavailable or keeps failing."""
@@ -552,12 +637,15 @@ class SnapshotSchedule:
             StateTooLarge: the pieces exceed the size limit.
         """
         for piece in pieces:
-            if self._aborted:
-                raise SnapshotNotTaken("the snapshot was aborted, because the state is being replaced")
-            self._written += len(piece)
+            self._count_bytes(len(piece))
             if max_bytes is not None and self._written > max_bytes:
                 raise StateTooLarge(f"the state has more than {max_bytes} bytes")
             yield piece
+
+    def _count_bytes(self, size: int) -> None:
+        if self._aborted:
+            raise SnapshotNotTaken("the snapshot was aborted, because the state is being replaced")
+        self._written += size
 
     async def _make(self, maker: SnapshotMaker, *, is_export: bool = False) -> None:
         """Write a snapshot. Unless it is an export, report it to the core and compact the log."""
@@ -663,6 +751,7 @@ class SnapshotSchedule:
             self._group, keep_count, now=now, also=self._unarchived_start
         )
         self._has_leftovers = False
+        await self.keep_spares()
         try:
             index = await self._last_droppable()
             if index is None:
@@ -674,6 +763,23 @@ class SnapshotSchedule:
             self._raft.compact(index, log_time, self._context.clock.monotonic())
             self._context.schedule_full_run()
         return True
+
+    async def keep_spares(self) -> None:
+        """Keep a second copy of the files of the newest snapshot's tables while no other node has the group."""
+        snapshots = self._context.wal.snapshots
+        if (newest := snapshots.newest(self._group)) is None or not (newest.shared and self.shares_rows):
+            return
+        try:
+            if len(self._raft.state.membership.ids) == 1:
+                await snapshots.add_spares(newest)
+            else:
+                await snapshots.remove_spares(newest)
+        except SnapshotDamaged:
+            self.on_unreadable()
+        except DiskError as error:
+            self._on_event(
+                f"cannot keep a second copy of its tables: {error}", {"group": self._group, **WARNING}
+            )
 
     @property
     def _unarchived_start(self) -> Manifest | None:
@@ -711,6 +817,8 @@ class SnapshotSchedule:
             if target < oldest_kept:
                 target = await self._last_expired(max(base, target), oldest_kept)
             target = min(target, oldest_kept, self._raft.role.needed_from - 1)
+            if self._has_been_early:
+                target = min(target, self._previous_start)
             if (archived := self._context.archived(group)) is not None:
                 target = min(target, archived)
         else:

@@ -18,6 +18,7 @@ from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.seal import Seal
+from raftlog.machine.state_kinds import Preparation
 from raftlog.node.fork import ForkFailed
 from raftlog.node.group_manager import GroupManager
 from raftlog.node.replica import Replica
@@ -42,12 +43,19 @@ class ChildBuilder:
     """
 
     def __init__(
-        self, parent: Replica, machines: GroupManager, split: Split, attempt: Attempt, seal: Seal
+        self,
+        parent: Replica,
+        machines: GroupManager,
+        split: Split,
+        attempt: Attempt,
+        seal: Seal,
+        preparation: Preparation | None = None,
     ) -> None:
         self._parent = parent
         self._context = parent.context
         self._machines = machines
         self._seal = seal
+        self._preparation = preparation
         self._children = split.children_of(parent.group)
         self._division = Division(self._children, split.shards)
         membership = attempt.first_membership(seal.versions, parent.membership.restored_at)
@@ -85,6 +93,8 @@ class ChildBuilder:
                 await asyncio.sleep(_RETRY_SECONDS)
             except LocalFailure as error:
                 self.obstacle = str(error)
+                if self._preparation is not None:  # one of its files may be damaged
+                    self._preparation.tables.clear()
                 await asyncio.sleep(backoff)  # each try may fill the disk again
                 backoff = min(2 * backoff, _MAX_RETRY_SECONDS)
             except (NotDivisible, ForkFailed) as error:
@@ -98,7 +108,7 @@ class ChildBuilder:
         copier = StateCopier(self._parent, self._has_sealed_state)
         if not await copier.wait_until_readable() or await self._build_in_forks(copier):
             return
-        workspace = copier.open_workspace()
+        workspace = copier.open_workspace(preparation=self._preparation)
         try:
             if (pieces := await copier.serialize(workspace)) is None:
                 return

@@ -18,6 +18,7 @@ from raftlog.core.placement import DEFAULT_REPLICAS, replicas_in_place_of
 from raftlog.core.raft import Raft
 from raftlog.core.split import (
     KEEP_PARENTS,
+    PREPARING,
     Attempt,
     BuiltChildren,
     ExampleRoute,
@@ -280,7 +281,8 @@ class SplitDriver:
             except _Waiting as waiting:
                 if progress.waited >= _QUIET_TIMEOUTS * self._timeout and str(waiting) != split.problem:
                     noted = steps.update(listed, split, problem=str(waiting))
-                    await self._commit(listed, noted, f"the split of {split.name} waits: {waiting}", WARNING)
+                    fields = {} if str(waiting).startswith(PREPARING) else WARNING
+                    await self._commit(listed, noted, f"the split of {split.name} waits: {waiting}", fields)
                     progress.waited = 0
 
     async def _take_next_parent(
@@ -337,6 +339,12 @@ class SplitDriver:
             raise _Waiting("all nodes are draining")
         if 2 * len(nodes & ready) <= len(nodes):
             raise _Waiting(f"{name} is not ready ({_describe(cluster, nodes - ready, reports)})")
+        if busy := sorted(
+            f"{cluster.name_of(node)}: {reports[node].preparing}"
+            for node in nodes & ready
+            if reports[node].preparing
+        ):
+            raise _Waiting(f"{PREPARING} ({'; '.join(busy)})")
         return nodes
 
     async def _decide_attempt(

@@ -17,6 +17,7 @@ from raftlog.node.group_manager import GroupHost, GroupManager
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.builder import ChildBuilder
 from raftlog.node.splitting.handler_drain import HandlerDrain
+from raftlog.node.splitting.preparer import SplitPreparer
 from raftlog.node.splitting.state_copier import needed_disk_space, size_for_timeout
 from raftlog.util.units import format_size
 
@@ -44,6 +45,8 @@ class SplitFollower:
         self._announce = announce
         self._state = replicas[META_GROUP].raft.state
         self._builders: dict[GroupId, ChildBuilder] = {}
+        self._preparers: dict[tuple[GroupId, GroupId], SplitPreparer] = {}
+        """By the split's first child and the parent."""
         self._class_obstacles: dict[tuple[GroupId, GroupId], str] = {}
         """The cached `_why_other_class`, by the split's first child and the parent."""
         self._proposing: set[GroupId] = set()
@@ -70,7 +73,10 @@ class SplitFollower:
                 yield ParentReport(group, obstacle=obstacle, has_other_class=True)
             elif (replica := self._replicas.get(group)) is not None:
                 if (builder := self._builders.get(group)) is None:
-                    yield ParentReport(group, size_for_timeout(replica), self._obstacle(replica))
+                    preparing = self._preparing(split, replica)
+                    yield ParentReport(
+                        group, size_for_timeout(replica), self._obstacle(replica, split), preparing=preparing
+                    )
                 else:
                     number = builder.attempt.number
                     yield ParentReport(
@@ -88,10 +94,44 @@ class SplitFollower:
             self._class_obstacles[key] = _why_other_class(unwrapped_class(machine), split)
         return self._class_obstacles.get(key, "")
 
-    def _obstacle(self, replica: Replica) -> str:
+    def _preparing(self, split: Split, replica: Replica) -> str:
+        if (preparer := self._preparers.get((split.first_child, replica.group))) is not None:
+            return preparer.progress
+        return "it has yet to begin" if self._should_prepare(split, replica) else ""
+
+    def _should_prepare(self, split: Split, replica: Replica) -> bool:
+        return (
+            SplitPreparer.is_needed(replica)
+            and split.cluster == self._node.cluster_id
+            and not (self._class_obstacle(split, replica.group) or self._obstacle(replica, split))
+        )
+
+    def _prepare(self, listed: GroupList) -> None:
+        """Divide the tables of each split's next parent ahead of time, and of no other group."""
+        wanted = {
+            (split.first_child, parent): split
+            for split in listed.splits
+            if (parent := split.next_parent) is not None
+            and parent in self._replicas
+            and not split.finished_at
+        }
+        for key, preparer in list(self._preparers.items()):
+            if key not in wanted or preparer.parent is not self._replicas[key[1]]:
+                self._preparers.pop(key).stop()
+        for key, split in wanted.items():
+            if key not in self._preparers and self._should_prepare(split, replica := self._replicas[key[1]]):
+                preparer = self._preparers[key] = SplitPreparer(replica, split)
+                replica.context.start_background(preparer.run(self._announce))
+
+    def _obstacle(self, replica: Replica, split: Split) -> str:
         if reason := replica.health.why_not_counted:
             return f"the replica {reason}"
-        if (free := self._free_bytes()) is not None and free < (needed := needed_disk_space(replica)):
+        has_begun = (split.first_child, replica.group) in self._preparers  # and has taken some of that space
+        if (
+            not has_begun
+            and (free := self._free_bytes()) is not None
+            and free < (needed := needed_disk_space(replica))
+        ):
             return f"the new shards need {format_size(needed)} of free disk space"
         for handler in replica.handler_statuses():
             if handler.is_missing or handler.is_held or handler.lag_seconds > _MAX_HANDLER_LAG:
@@ -121,6 +161,7 @@ class SplitFollower:
             if change is not None:
                 self._propose(replica, change)
             self._campaign_early(listed, replica)
+        self._prepare(listed)
         for split in listed.splits:
             if split.attempt is not None and split.cluster == cluster:
                 self._start_builder(split, split.attempt)
@@ -159,7 +200,9 @@ class SplitFollower:
             return
         seal = replica.applier.seal
         if seal is not None and (seal.cluster, seal.attempt) == (split.cluster, attempt.number):
-            self._builders[parent] = ChildBuilder(replica, self._machines, split, attempt, seal)
+            preparer = self._preparers.get((split.first_child, parent))
+            preparation = None if preparer is None else preparer.preparation
+            self._builders[parent] = ChildBuilder(replica, self._machines, split, attempt, seal, preparation)
             self._node.start_background(self._build(self._builders[parent]))
 
     async def _build(self, builder: ChildBuilder) -> None:

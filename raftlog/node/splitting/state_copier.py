@@ -2,13 +2,13 @@
 
 import asyncio
 import shutil
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from raftlog.machine.dividing.workspace import Workspace
+from raftlog.machine.dividing.workspace import Pieces, Workspace
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.state_kinds import traits_of
+from raftlog.machine.state_kinds import Preparation, traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replica import Replica
 from raftlog.node.snapshots.schedule import SMALL_STATE
@@ -48,14 +48,21 @@ class StateCopier:
         self._replica = replica
         self._is_wanted = is_wanted
 
-    def open_workspace(self, make: Callable[[], StateMachine] | None = None) -> Workspace:
+    def open_workspace(
+        self, make: Callable[[], StateMachine] | None = None, preparation: Preparation | None = None
+    ) -> Workspace:
         """Return a place for copies, which the caller must pass to `close_workspace`. Raises LocalFailure."""
         replica = self._replica
         if (scratch := replica.context.scratch if copies_on_disk(replica) else None) is not None:
             with suppress(OSError):  # the workspace reports a missing folder
-                if shutil.disk_usage(scratch).free < (needed := needed_disk_space(replica)):
+                is_prepared = preparation is not None and bool(preparation.tables)
+                if not is_prepared and shutil.disk_usage(scratch).free < (
+                    needed := needed_disk_space(replica)
+                ):
                     raise LocalFailure(f"copies of the state need {format_size(needed)} of free disk space")
-        return Workspace(make or replica.applier.class_versions.make, scratch, replica.applier.skipped)
+        return Workspace(
+            make or replica.applier.class_versions.make, scratch, replica.applier.skipped, preparation
+        )
 
     def close_workspace(self, workspace: Workspace) -> None:
         """End the work in a workspace, and remove its files in the background."""
@@ -83,13 +90,13 @@ class StateCopier:
             return asyncio.shield(forker.begin(work, urgent=True))
         return None
 
-    async def serialize(self, workspace: Workspace) -> Collection[bytes] | None:
+    async def serialize(self, workspace: Workspace) -> Pieces | None:
         """Return a snapshot's pieces, or None if the state stays unreadable. Raises whatever the class raises."""
         if not await self.wait_until_readable():
             return None
         applier = self._replica.applier
         return await self._replica.context.offload.run(
-            partial(workspace.save, applier.write(applier.capture()))
+            partial(workspace.save_view, applier, applier.capture())
         )
 
     async def wait_until_readable(self, *, for_fork: bool = False) -> bool:

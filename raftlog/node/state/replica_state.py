@@ -17,6 +17,7 @@ from raftlog.core.ready import Fetch, LoadEntries
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.conditions import Condition
@@ -116,7 +117,7 @@ class ReplicaState:
             is_wrong=lambda: self._fence.active,
         )
         self.marks = Marks(context, raft, queue, self.replay, schedule, recovered)
-        self._restorer = StateRestorer(context, group, raft, queue, schedule, self.marks, on_event)
+        self._restorer = StateRestorer(context, group, raft, queue, schedule, self.marks, on_event, retention)
         self._feeder = LogFeeder(context, group, raft, queue, self._restorer, limits.apply, on_event)
         self.fetcher = SnapshotFetcher(
             context, raft.state.node, group, raft, on_event, queue.events, self._needs_events
@@ -214,6 +215,8 @@ class ReplicaState:
         """Begin restoring the state. `deployer` takes over whenever a state belongs to other code."""
         self._restorer.deployer = deployer
         self._restorer.begin()
+        if traits_of(self.applier.class_versions.newest).shares_rows:
+            self.context.start_background(self._restorer.check_tables_for_ever())
         if self.apply_queue.events is not None:
             self.context.start_background(self.apply_queue.events.run())
 
@@ -483,7 +486,9 @@ class ReplicaState:
 
     def _take_snapshot(self, now: Micros) -> None:
         schedule, may, work = self.snapshot_schedule, self.may, None
-        if not may.save or self.apply_queue.is_frozen:
+        if may.share and not self.apply_queue.is_frozen and (work := schedule.begin_copy()) is not None:
+            self.context.start_background(work)
+        if work is not None or not may.save or self.apply_queue.is_frozen:
             return
         if not may.compact:
             if self.apply_queue.is_between_entries:

@@ -1,7 +1,7 @@
 """`StateRestorer`: restores a group's state from a snapshot at startup, after a fetch, or when the state is damaged."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from itertools import chain, repeat
 from typing import Protocol, TypeAlias
@@ -11,15 +11,20 @@ from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.applying.live_rows import without_table_files
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
 from raftlog.machine.state_kinds import access_to
+from raftlog.node.applying import table_watch
 from raftlog.node.context import GroupContext
+from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.node.state.marks import Marks
 from raftlog.storage import DiskError
 from raftlog.storage.snapshots import Manifest, SnapshotDamaged
+from raftlog.storage.snapshots.manifest import is_shared
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
 _BACKOFF = (0.2, 0.5, 1.0, 2.0, 5.0)
@@ -59,8 +64,10 @@ class StateRestorer:
     Otherwise the state is lost, and the core fetches a snapshot from a peer.
 
     Files that snapshots share are linked at startup and verified in the background. A damaged file is quarantined
-    with all snapshots that list it, and the state is restored again. The only node of a cluster keeps its state
-    instead, and logs the name of the file.
+    with all snapshots that list it, and the state is restored again. The only node of a group restores the file from
+    its second copy. If there is none, that node keeps its state, and logs the name of the file.
+
+    Tables verify each read, so their files are verified only slowly and for ever, and at once after a failure.
 
     A snapshot of other code makes the replica a standby instead, which calls `take_over` when its turn has come.
 
@@ -78,6 +85,7 @@ class StateRestorer:
         snapshot_schedule: SnapshotSchedule,
         marks: Marks,
         on_event: OnEvent,
+        retention: Retention,
     ) -> None:
         self._context = context
         self._group = group
@@ -87,6 +95,10 @@ class StateRestorer:
         self._on_event = on_event
         self._marks = marks
         self._attempt = 0
+        self._drops_dead_rows = retention.keep_entries == 0
+        """Whether a restore copies the live rows of tables. A node that keeps no old entries keeps no old rows."""
+        self._is_checking = False
+        snapshot_schedule.on_unreadable = self._check_all_files
 
     def begin(self) -> None:
         """Start restoring the newest usable snapshot.
@@ -100,6 +112,7 @@ class StateRestorer:
             return
         self.deployer.stop_standing_by()
         self._marks.on_replaced()
+        self._snapshot_schedule.on_state_replaced()
         if self._raft.state.log.first == 1 and (code := self.deployer.foreign_code(None)) is not None:
             self.deployer.stand_by(None, code)
         elif self._raft.state.log.first == 1:
@@ -214,6 +227,7 @@ class StateRestorer:
             and self._apply_queue.install_state(last_entry.index, rebuilt)
         ):
             self.deployer.on_snapshot_read(rebuilt.deployment)
+            self._snapshot_schedule.on_state_replaced()
             if rebuilt.missing:
                 self._on_event(
                     f"the snapshot at {last_entry} does not hold {', '.join(rebuilt.missing)} "
@@ -224,8 +238,10 @@ class StateRestorer:
             if last_entry.index == self._raft.state.applied:
                 self._raft.applied(last_entry.index, rebuilt.digest, self._context.clock.monotonic())
             self._context.schedule_full_run()
-            # The node serves already while the linked files are verified.
-            await self._check_shared(manifest, attempt)
+            if (
+                not self._snapshot_schedule.shares_rows
+            ):  # the node serves already while the linked files are verified
+                await self._check_shared(manifest, attempt)
         elif rebuilt is not None:
             access_to(rebuilt.machine).release()
         self._context.schedule_full_run()
@@ -249,6 +265,50 @@ class StateRestorer:
             if attempt != self._attempt:
                 return
 
+    def _check_all_files(self) -> None:
+        async def check(manifest: Manifest) -> None:
+            try:
+                await self._check_shared(manifest, self._attempt)
+            finally:
+                self._is_checking = False
+
+        if (
+            not self._is_checking
+            and (manifest := self._context.wal.snapshots.newest(self._group)) is not None
+        ):
+            self._is_checking = True
+            self._context.start_background(check(manifest))
+
+    async def check_tables_for_ever(self) -> None:
+        """Verify one file of the newest snapshot after another, so that damage does not wait for a read."""
+        snapshots, pause = self._context.wal.snapshots, table_watch.MIN_CHECK_PAUSE
+        last = f"{self._context.clock.entropy():016x}"  # or frequent restarts would verify the same files
+        while True:
+            await asyncio.sleep(pause)
+            if (manifest := snapshots.newest(self._group)) is None or not manifest.shared:
+                continue
+            numbers = {name: number for number, name in enumerate(manifest.part_names, 1) if is_shared(name)}
+            last = min((name for name in numbers if name > last), default=min(numbers))
+            pause, attempt = (
+                max(table_watch.MIN_CHECK_PAUSE, table_watch.CHECK_SECONDS / len(numbers)),
+                self._attempt,
+            )
+            try:
+                await self._check_part(manifest, numbers[last])
+                if await snapshots.renew_spare(last):
+                    self._on_event(
+                        f"the second copy of {last} was damaged, and is renewed",
+                        {"group": self._group, **WARNING},
+                    )
+                await self._snapshot_schedule.keep_spares()  # the members may have changed
+            except SnapshotDamaged as damage:
+                if attempt == self._attempt:
+                    self._context.start_background(self._replace_damaged_state(manifest, damage))
+            except DiskError as error:
+                self._on_event(
+                    f"cannot renew the second copy of {last}: {error}", {"group": self._group, **WARNING}
+                )
+
     async def _check_part(self, manifest: Manifest, number: int) -> None:
         """Verify one shared file, and retry after disk errors. Raises SnapshotDamaged."""
         snapshots, skipped = self._context.wal.snapshots, self._context.skipped_checks
@@ -266,8 +326,11 @@ class StateRestorer:
             skipped.clear("snapshot_files", self._group)
 
     async def _replace_damaged_state(self, manifest: Manifest, damage: SnapshotDamaged) -> None:
-        """Replace a state that has damaged files, unless this node is the only member."""
-        if len(self._raft.state.membership.ids) == 1:
+        """Replace a state that has damaged files, unless neither another node nor the log has a copy."""
+        has_copy = self._context.wal.snapshots.has_spare(damage.damage.file) or (
+            self._snapshot_schedule.shares_rows and self._can_do_without(damage.damage.file)
+        )
+        if len(self._raft.state.membership.ids) == 1 and not has_copy:
             self._on_event(
                 f"the state is damaged, and no other node has a copy: {damage.damage}", {"group": self._group}
             )
@@ -282,6 +345,13 @@ class StateRestorer:
         await self._snapshot_schedule.wait_until_idle()  # a running snapshot could reuse the damaged file
         await self._use_another_snapshot(manifest, attempt)
 
+    def _can_do_without(self, file: str) -> bool:
+        """Return whether the log reaches back to its beginning, or to a snapshot that does not list a file."""
+        base, snapshots = self._raft.state.log.first - 1, self._context.wal.snapshots.all(self._group)
+        return not base or any(
+            each.meta.last.index >= base and file not in each.part_names for each in snapshots
+        )
+
     async def _rebuild(
         self, manifest: Manifest, attempt: int, check_head: Callable[[SnapshotHead], None]
     ) -> RestoredState | None:
@@ -289,14 +359,24 @@ class StateRestorer:
         snapshots, make = self._context.wal.snapshots, self._apply_queue.applier.class_versions.make
         if (restored := self._context.restored_states.pop((manifest.id, make), None)) is not None:
             return restored
+        has_rows = bool(manifest.shared) and self._snapshot_schedule.shares_rows
+        is_suspect = self._apply_queue.table_watch.has_just_failed
+
+        def rebuild(pieces: Iterable[bytes | SharedFile]) -> RestoredState:
+            copies = has_rows and self._drops_dead_rows
+            return self._apply_queue.applier.rebuild(
+                without_table_files(pieces) if copies else pieces, check_head
+            )
+
         for pause in _retry_pauses():
             if attempt != self._attempt:
                 return None
             try:
-                stream = snapshots.stream(manifest)
-                rebuild = partial(self._apply_queue.applier.rebuild, check_head=check_head)
-                return await self._context.offload.feed(stream, rebuild)
+                if has_rows and is_suspect:  # the new state would have the same files
+                    await snapshots.verify(manifest)
+                return await self._context.offload.feed(snapshots.stream(manifest), rebuild)
             except (DiskError, LocalFailure) as problem:  # file-backed state machines raise the latter
+                is_suspect = True
                 verb = "read" if isinstance(problem, DiskError) else "restored"
                 self._apply_queue.restore_delay_reason = (
                     f"the snapshot at {manifest.meta.last} cannot be {verb}: {problem}"
@@ -311,8 +391,20 @@ class StateRestorer:
         return None
 
     async def _use_another_snapshot(self, manifest: Manifest, attempt: int) -> None:
+        snapshots, is_repaired = self._context.wal.snapshots, False
+
+        async def repair() -> None:
+            nonlocal is_repaired
+            is_repaired = await snapshots.repair()
+
+        await self._retry_on_disk_error("cannot restore a damaged file from its second copy", repair)
         try:
-            await self._context.wal.snapshots.quarantine(manifest)
+            if is_repaired:
+                self._on_event(
+                    "restored a damaged file from its second copy", {"group": self._group, **WARNING}
+                )
+            else:
+                await snapshots.quarantine(manifest)
         except DiskError as problem:
             self._on_event(f"cannot quarantine a damaged snapshot: {problem}", {"group": self._group})
         if attempt == self._attempt:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 import msgspec
@@ -11,7 +11,7 @@ from raftlog.admin.values import DividedParent
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.split import Split
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.dividing.workspace import Workspace
+from raftlog.machine.dividing.workspace import Pieces, Workspace
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.machine.typed_machine import method_name_in
@@ -67,7 +67,7 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
             faults=report.faults,
         )
 
-    def restore(pieces: Collection[bytes], workspace: Workspace) -> Applier:
+    def restore(pieces: Pieces, workspace: Workspace) -> Applier:
         copy = workspace.restore(parent.group, pieces)
         workspace.discard(pieces)
         return copy

@@ -6,7 +6,7 @@ log, and runs the user's code on copies of the state, on its own thread. Whateve
 
 import asyncio
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -18,7 +18,7 @@ from raftlog.checks.shadow_shards import ShadowShards
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.machine.dividing.children import ChildState, Division
-from raftlog.machine.dividing.workspace import Workspace
+from raftlog.machine.dividing.workspace import Pieces, Workspace
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.split_risks import BOUND_SESSIONS, Finding, Risk, own_calls, routing_risk
@@ -217,7 +217,7 @@ class ReplicaTrial:
         pieces = workspace.save_state(self.replica.applier)
         return msgspec.msgpack.encode((pieces, self._divide(workspace, pieces)))
 
-    def _divide(self, workspace: Workspace, pieces: Collection[bytes]) -> list[ChildState]:
+    def _divide(self, workspace: Workspace, pieces: Pieces) -> list[ChildState]:
         division, children = Division(self._children, self._record.shards), list[ChildState]()
         for part in division.parts:
             copy = division.copy_for(part, self.replica.group, pieces, workspace)
@@ -225,9 +225,7 @@ class ReplicaTrial:
             children += division.of_copy(copy, part, workspace)
         return children
 
-    def _restore_all(
-        self, workspace: Workspace, pieces: Collection[bytes], states: Sequence[ChildState]
-    ) -> None:
+    def _restore_all(self, workspace: Workspace, pieces: Pieces, states: Sequence[ChildState]) -> None:
         by_group = {child.group: workspace.restore(child.group, child.pieces) for child in states}
         children = {shard: by_group[group] for shard, group in self._children.items()}
         whole = workspace.restore(self.replica.group, pieces)

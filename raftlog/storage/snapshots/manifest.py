@@ -9,6 +9,7 @@ taken), the manifest last, and are left to the operator.
     0000000000000042-0000000000000007-0123456789abcdef.snap     manifest: index, term, snapshot id
     0123456789abcdef.0001.part                                  parts: snapshot id, number from 1
     ba7816bf...f20015ad.shared                                  shared parts: SHA-256 of the content
+    ba7816bf...f20015ad.spare                                   a second copy of a shared part, if no other node has one
 
 Shared parts are immutable files of the state machine, to which the stream refers. The manifest lists them after the
 stream's parts. Each is stored once, however many snapshots list it, and is removed with the last of them. A
@@ -38,10 +39,12 @@ WITH_SHARED: Final = 2
 SUFFIX: Final = ".snap"
 PART_SUFFIX: Final = ".part"
 SHARED_SUFFIX: Final = ".shared"
+SPARE_SUFFIX: Final = ".spare"
 
 _MANIFEST_NAME = re.compile("[0-9]{16,}-[0-9]{16,}-[0-9a-f]{16}" + re.escape(SUFFIX))
 _PART_NAME = re.compile(r"[0-9a-f]{16}\.[0-9]{4,}" + re.escape(PART_SUFFIX))
 _SHARED_NAME = re.compile("[0-9a-f]{64}" + re.escape(SHARED_SUFFIX))
+_SPARE_NAME = re.compile("[0-9a-f]{64}" + re.escape(SPARE_SUFFIX))
 _MAGIC = b"RAFTLSNP"
 _SHA_256 = 32
 
@@ -169,6 +172,11 @@ def is_part(name: str) -> bool:
 def is_shared(name: str) -> bool:
     """Return whether a file name belongs to a shared snapshot part."""
     return _SHARED_NAME.fullmatch(name) is not None
+
+
+def is_spare(name: str) -> bool:
+    """Return whether a file name belongs to the second copy of a shared part."""
+    return _SPARE_NAME.fullmatch(name) is not None
 
 
 def encode_manifest(manifest: Manifest) -> bytes:

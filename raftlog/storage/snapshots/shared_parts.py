@@ -84,6 +84,10 @@ class SharedParts:
         await at_step(self._disk, "snapshot.shared").rename(temporary, name)
         self._present.add(name)
 
+    def remember(self, names: Iterable[str]) -> None:
+        """Note shared parts that were restored from their second copies."""
+        self._present.update(names)
+
     def forget(self, name: str) -> None:
         """Forget a shared part that was quarantined."""
         self._present.discard(name)

@@ -20,9 +20,11 @@ from raftlog.storage.snapshots.manifest import (
     is_manifest,
     is_part,
     is_shared,
+    is_spare,
     parse_snapshot_id,
 )
 from raftlog.storage.snapshots.shared_parts import SharedParts
+from raftlog.storage.snapshots.spares import Spares
 from raftlog.storage.snapshots.writer import (
     SnapshotReceiver,
     SnapshotWriter,
@@ -72,6 +74,7 @@ class Snapshots:
         self._entropy = entropy
         self._part_size = part_size
         self._shared = SharedParts(disk)
+        self._spares = Spares(disk, ())
         self._groups: dict[GroupId, list[Manifest]] = {}
         self._exports: list[Manifest] = []
         self._damage: list[Damage] = []
@@ -106,6 +109,7 @@ class Snapshots:
         store = cls(disk, cluster, entropy=entropy, part_size=part_size)
         names = await disk.names()
         store._shared.add_existing(names)
+        store._spares = Spares(disk, names)
         for name in names:
             if is_manifest(name):
                 await store._open_manifest(name, names)
@@ -117,6 +121,9 @@ class Snapshots:
             manifest = await read_manifest(self._disk, self._cluster, name)
         except LogDamaged as error:
             self._add_damage(error.damage)
+            if await self.repair():
+                await self._open_manifest(name, names)
+                return
             await self._quarantine_files((*_parts_of(name, names), *self._damaged_shared), name)
         except DiskError as error:
             self._read_errors[name] = error
@@ -139,7 +146,9 @@ class Snapshots:
         names, listed = await self._disk.names(), self._listed
         temporary = {name: name.removesuffix(TEMPORARY) for name in names if name.endswith(TEMPORARY)}
         unfinished = [
-            name for name, final_name in temporary.items() if is_manifest(final_name) or is_shared(final_name)
+            name
+            for name, final_name in temporary.items()
+            if is_manifest(final_name) or is_shared(final_name) or is_spare(final_name)
         ]
         unreadable_ids = {parse_snapshot_id(name) for name in self._read_errors}
         parts = [name for name in names if is_part(name) and name not in listed]
@@ -154,6 +163,7 @@ class Snapshots:
                 name for manifest in self._half_removed.values() for name in manifest.part_names
             }
             await self._shared.remove_all_except(self._listed | half_removed_parts)
+            await self._spares.remove(lambda part: part not in self._shared)
 
     # -- queries
 
@@ -286,6 +296,37 @@ class Snapshots:
             yield SharedFile(source, part.length, part.checksum)
         for number in range(1, first):
             yield await self.part(manifest, number)
+
+    # -- second copies of shared parts
+
+    def has_spare(self, part: str) -> bool:
+        """Return whether the shared part with this file name has a second copy."""
+        return part in self._spares
+
+    async def add_spares(self, manifest: Manifest) -> None:
+        """Give each shared part of a snapshot a second copy. Raises SnapshotDamaged or DiskError."""
+        for number in range(len(manifest.own) + 1, len(manifest.parts) + 1):
+            if not await self._spares.add(manifest.part_name(number)):
+                await self.check(manifest, number)
+
+    async def remove_spares(self, manifest: Manifest) -> None:
+        """Remove the second copies of a snapshot's shared parts. Raises DiskError."""
+        await self._spares.remove(set(manifest.part_names).__contains__)
+
+    async def renew_spare(self, part: str) -> bool:
+        """Verify the second copy of a shared part, if it has one, and return whether it had to be made again."""
+        if not await self._spares.is_damaged(part):
+            return False
+        await self._spares.remove(part.__eq__)
+        return await self._spares.add(part)
+
+    async def repair(self) -> bool:
+        """Replace the damaged shared parts with their second copies, and return whether any was. Raises DiskError."""
+        damaged = sorted({damage.file for damage in self._damage_in_place})
+        repaired = [name for name in damaged if name in self._spares and await self._spares.restore(name)]
+        self._shared.remember(repaired)
+        self._damage_in_place = [damage for damage in self._damage_in_place if damage.file not in repaired]
+        return bool(repaired)
 
     # -- writing
 

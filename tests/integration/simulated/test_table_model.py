@@ -120,11 +120,10 @@ class ModelRun:
         await self.damage(self.random.choice(FIRST_THREE), "lose")
 
     async def damage(self, host, how) -> None:
-        file = store_of(self.replica(host).applier.machine).file
-        assert file.path.exists()
-        assert damage_records(file, how)
-        await self.wait(lambda: store_of(self.replica(host).applier.machine).file is not file, "a new file")
-        assert "a record is missing" in file.failure
+        store = store_of(self.replica(host).applier.machine)
+        assert damage_records(store, how)
+        await self.wait(lambda: store_of(self.replica(host).applier.machine) is not store, "new files")
+        assert "damaged" in store.files.failure
 
     async def wipe(self) -> None:
         await self.world.kill(host := await self.leader(), wipe=True)

@@ -15,8 +15,8 @@ from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
 from raftlog.checks import division
 from raftlog.machine.atomic import rows
-from raftlog.machine.saving import database_file
-from raftlog.node.splitting import state_copier
+from raftlog.machine.atomic.record_file import RecordFile
+from raftlog.node.splitting import preparer, state_copier
 from raftlog.testing.server import SimPorts
 from raftlog.util.fork_safety import fork_without_clients
 from tests.support.cluster import client_of, cluster_test, leader_of
@@ -65,6 +65,7 @@ class CarelessShop(Shop):
 
 @pytest.fixture(autouse=True)
 def _small_files(monkeypatch, tmp_path):
+    monkeypatch.setattr(preparer, "MIN_PREPARED_BYTES", 600)
     monkeypatch.setattr(rows, "RECORD_BYTES", 200)
     monkeypatch.setattr(rows, "BUFFER_BYTES", 600)
     numbers = itertools.count()  # the simulation would reject the first random name of `tempfile`
@@ -104,7 +105,7 @@ async def test_a_split_keeps_all_rows_without_a_fork_and_leaves_no_files(world):
         await begin_trial(members, "shop", 2)
         await assert_is_filled(world)
         assert await findings(members, "shop", 2) == {}
-        assert files_of_parent(world) == {".db", "split"}
+        assert files_of_parent(world) == {".ro", "split"}
         await split_machine(members, "shop", 2)
     await until(lambda: not files_of_parent(world))
     await assert_is_filled(world)
@@ -114,14 +115,14 @@ async def test_a_split_keeps_all_rows_without_a_fork_and_leaves_no_files(world):
 @cluster_test(machine=Shop, nodes=1)
 async def test_a_full_disk_delays_a_split_and_is_not_blamed_on_the_class(world):
     members = await fill(world)
-    with patch.object(database_file, "new_file", side_effect=OSError(errno.ENOSPC, "No space")):
+    with patch.object(RecordFile, "_create", side_effect=OSError(errno.ENOSPC, "No space")):
         with pytest.raises(ChangeNotDone, match=r"not possible.*No space"):
             await plan_split(members, "shop", 2)
         await begin_trial(members, "shop", 2)
         assert [finding.kind for finding in (await end_trial(members, "shop")).findings] == ["unchecked"]
         await begin_split(world, "shop", 2)
         await until(lambda: "No space" in group_list(world).splits[0].problem, 60, interval=0.1)
-        assert files_of_parent(world) == {".db"}
+        assert files_of_parent(world) == {".ro"}
     await until(lambda: group_list(world).splits[0].finished_at, 60, interval=0.1)
     await assert_is_filled(world)
 
@@ -137,12 +138,12 @@ async def test_a_failed_division_leaves_no_files_and_a_damaged_copy_is_no_verdic
 
     def ask_damaged(copy, body, ask=division.ask):
         if copy.group:
-            copy.machine._raftlog_store.file.fail("a flipped bit")
+            copy.machine._raftlog_store.files.fail("a flipped bit")
         return ask(copy, body)
 
     with patch.object(division, "ask", ask_damaged), pytest.raises(ChangeNotDone, match="a flipped bit"):
         await plan_split(members, "shop", 2)
-    await until(lambda: files_of_parent(world) == {".db"})
+    await until(lambda: files_of_parent(world) == {".ro"})
 
 
 @cluster_test(machine=CarelessShop, nodes=1)

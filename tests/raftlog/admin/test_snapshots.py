@@ -18,7 +18,13 @@ class Node:
         self._progress = progress
 
     async def snapshot(
-        self, address: str, group: GroupId, *, covers: Index = 0, linearizable: bool = False
+        self,
+        address: str,
+        group: GroupId,
+        *,
+        covers: Index = 0,
+        linearizable: bool = False,
+        stays: bool = False,
     ) -> SnapshotProgress:
         return self._progress(asyncio.get_running_loop().time())
 

@@ -10,7 +10,7 @@ from raftlog.admin.backup.salvage import salvage
 from raftlog.archive import ReplayFailed
 from raftlog.client import Client
 from raftlog.core.entry import Command
-from raftlog.machine.atomic import row_file
+from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.node.snapshots.retention import Retention
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
@@ -55,12 +55,12 @@ def saved(tickets, tmp_path_factory):
 
 
 @pytest.fixture
-def databases(monkeypatch):
-    """The paths of the databases that tables open. None of the databases may be in memory."""
-    paths, connect = [], row_file._connect
-    monkeypatch.setattr(row_file, "_connect", lambda path: paths.append(path) or connect(path))
+def files(monkeypatch):
+    """The paths of the files that tables read. None of the files may be in memory."""
+    paths, read = [], RecordFile.read
+    monkeypatch.setattr(RecordFile, "read", lambda file, *span: paths.append(file.path) or read(file, *span))
     yield paths
-    assert ":memory:" not in paths
+    assert "" not in paths
 
 
 def sale_of(archive, number):
@@ -72,7 +72,7 @@ async def owners_in(backup, directory, tickets):
         return await client.call(tickets.read)
 
 
-def test_the_past_is_read_from_scratch_files_that_are_removed(tickets, saved, tmp_path, databases):
+def test_the_past_is_read_from_scratch_files_that_are_removed(tickets, saved, tmp_path, files):
     archive = Archive(saved / "archive", scratch=tmp_path)
     sale = sale_of(archive, 57)
     with archive.at(f"after {sale}", tickets) as past:
@@ -80,25 +80,24 @@ def test_the_past_is_read_from_scratch_files_that_are_removed(tickets, saved, tm
         assert past.state.owners == past.call(tickets.read) == dict(list(OWNERS.items())[:57])
         assert past.state.last == 57
     assert archive.find(tickets, lambda past: 57 in past.state.owners).id == sale
-    assert bool(databases) == (tickets is TabledTickets)
+    assert bool(files) == (tickets is TabledTickets)
     assert names_in(tmp_path) == []
 
 
 @pytest.mark.parametrize("tickets", [TabledTickets], indirect=True)
-@pytest.mark.parametrize("step", ["write", "pin_views"])
+@pytest.mark.parametrize("step", ["append", "share"])
 def test_a_failed_scratch_file_is_an_error_and_leaves_nothing(saved, tmp_path, monkeypatch, step):
-    def fail(file, *args, **kwargs):
-        if step == "write" or file._unpinned:
-            raise file.fail("the disk is full")
+    def fail(*arguments):
+        raise OSError("the disk is full")
 
-    monkeypatch.setattr(row_file.RowFile, step, fail)
+    monkeypatch.setattr(RecordFile, step, fail)
     with pytest.raises(ReplayFailed, match="the disk is full"):
         Archive(saved / "archive", scratch=tmp_path).write_backup(tmp_path / "backup")
     assert names_in(tmp_path) == []
 
 
 @pytest.mark.real
-def test_an_undo_keeps_later_ids_and_runs_the_hook(tickets, saved, tmp_path, databases):
+def test_an_undo_keeps_later_ids_and_runs_the_hook(tickets, saved, tmp_path, files):
     archive = Archive(saved / "archive", scratch=tmp_path)
     sale = sale_of(archive, 45)
     assert not archive.replay(tickets, without=[sale]).changed
@@ -109,13 +108,13 @@ def test_an_undo_keeps_later_ids_and_runs_the_hook(tickets, saved, tmp_path, dat
 
 
 @pytest.mark.real
-async def test_a_backup_is_verified_and_restored(tickets, saved, tmp_path, databases):
+async def test_a_backup_is_verified_and_restored(tickets, saved, tmp_path, files):
     check_backup(saved / "backup")
     assert await owners_in(saved / "backup", tmp_path / "node", tickets) == OWNERS
 
 
 @pytest.mark.real
-async def test_a_node_is_salvaged(tickets, tmp_path, databases):
+async def test_a_node_is_salvaged(tickets, tmp_path, files):
     node, file = tmp_path / "node", tmp_path / "salvaged"
     retention = Retention(entries=20, keep_entries=1, keep_bytes=1)
     async with member(node, tickets, retention=retention) as server, Client([server.advertised]) as client:

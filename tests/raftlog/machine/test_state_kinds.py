@@ -71,7 +71,10 @@ ATOMIC = {"saves_every_attribute", "undoes_faults", "decodes_in_calls"}
     [
         (Plain, {*IN_MEMORY, "saves_every_attribute"}),
         (Atomic, IN_MEMORY | ATOMIC),
-        (InTable, {*ATOMIC, "has_costly_snapshots", "copies_need_disk", "answers_page_queries"}),
+        (
+            InTable,
+            {*ATOMIC, "has_costly_snapshots", "copies_need_disk", "shares_rows", "answers_page_queries"},
+        ),
         (KeyValue, IN_MEMORY),
         (SqlMachine, {"has_costly_snapshots"}),
     ],

@@ -1,6 +1,6 @@
 """Compares the states in all durable snapshots with each other and with a replay of the log (invariant I13)."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TypeAlias
 
 import xxhash
@@ -14,6 +14,7 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.digests import Origin
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.live_rows import without_table_files
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
@@ -57,6 +58,8 @@ class SnapshotStates:
             applier.restore(pieces_of(platter, stored.manifest))
             if _common_topics(applier.machine):
                 state = hash_of(applier)
+        elif stored.manifest.shared and self._context.plan.has_feature("tables"):
+            state = _hash_of_stream(pieces_of(platter, stored.manifest))
         known, holder = self._hashes.setdefault(
             (stored.manifest.group, index, snapshot.origin), (state, name)
         )
@@ -137,8 +140,13 @@ def hash_of(applier: Applier) -> int:
     """
     if _common_topics(applier.machine):
         return xxhash.xxh3_64_intdigest(b"".join(encoded_state(applier)))
+    return _hash_of_stream(applier.write_shared(applier.capture()))
+
+
+def _hash_of_stream(pieces: Iterable[bytes | SharedFile]) -> int:
+    """Of tables, only the live rows count, because the files of replicas differ."""
     stream, files = xxhash.xxh3_64(), dict[bytes, SharedFile]()
-    for piece in applier.write_shared(applier.capture()):
+    for piece in without_table_files(pieces):
         if isinstance(piece, SharedFile):
             files.setdefault(piece.checksum, piece)
         else:

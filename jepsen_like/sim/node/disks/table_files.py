@@ -1,14 +1,18 @@
-"""The scratch files of tables: sizes under which a few rows reach SQLite, and damage to the stored records."""
+"""The files of tables: sizes under which a few rows fill several files, and damage to the stored records."""
 
+import os
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any, Literal
+from pathlib import Path
+from typing import Literal
 from unittest.mock import patch
 
-from raftlog.machine.atomic import rows, transaction
-from raftlog.machine.atomic.row_file import RowFile
-from raftlog.machine.atomic.store import store_of
+from raftlog.machine.atomic import record_index, rows, transaction
+from raftlog.machine.atomic.record_file import RecordFile, TableFiles
+from raftlog.machine.atomic.store import Store, store_of
+from raftlog.node.applying import table_watch
+from raftlog.node.splitting import preparer
 
 FILE_READS = "effect/record-read-from-file"
 
@@ -16,41 +20,45 @@ FILE_READS = "effect/record-read-from-file"
 @contextmanager
 def small_buffers(counts: Counter[str], *, buffer_bytes: int = 300) -> Iterator[None]:
     """Make small tables behave like large tables, and count their reads from real files as `FILE_READS`."""
-    find = RowFile.find
+    read = RecordFile.read
 
-    def count_and_find(file: RowFile, *args: Any, **kwargs: Any) -> object:
-        if file.path is not None:
+    def count_and_read(file: RecordFile, offset: int, length: int) -> bytes:
+        if file.path:
             counts[FILE_READS] += 1
-        return find(file, *args, **kwargs)
+        return read(file, offset, length)
 
     with (
         patch.multiple(
             rows, RECORD_BYTES=200, BUFFER_BYTES=buffer_bytes, _BATCH_BYTES=2_000, _SAVED_RECORD_BYTES=180
         ),
+        patch.multiple(record_index, MIN_FILE_BYTES=1_000, MAX_FILE_BYTES=8_000),
+        patch.multiple(table_watch, CHECK_SECONDS=5.0, MIN_CHECK_PAUSE=1.0),
+        patch.object(preparer, "MIN_PREPARED_BYTES", buffer_bytes),
         patch.object(transaction, "SWEEP_BYTES", 2_000),
-        patch.object(RowFile, "find", count_and_find),
+        patch.object(RecordFile, "read", count_and_read),
     ):
         yield
 
 
-def damage_files(machines: Iterable[object], how: Literal["flip", "lose"]) -> list[RowFile]:
-    """Damage the tables of these state machines, and return the files that had records."""
-    return [store.file for store in map(store_of, machines) if store and damage_records(store.file, how)]
+def damage_files(machines: Iterable[object], how: Literal["flip", "lose"]) -> list[TableFiles]:
+    """Damage the tables of these state machines, and return the files of those that had records."""
+    return [store.files for store in map(store_of, machines) if store and damage_records(store, how)]
 
 
-def damage_records(file: RowFile, how: Literal["flip", "lose"]) -> int:
-    """Flip a bit in every second record, or remove those records, and return their number.
-
-    The change goes through the file's own connection, so that no page cache hides it.
-    """
-    if (connection := file._connection) is None or file.failure:
-        return 0
-    records = connection.execute("select rowid, body from records order by owner, start").fetchall()[::2]
-    for id, body in records:
+def damage_records(store: Store, how: Literal["flip", "lose"]) -> int:
+    """Flip a bit in every hundredth byte of each file, or cut off its second half. Return the number of files."""
+    tables = () if store.files.failure else store.tables.values()
+    files = [file for table in tables for file in table.rows.view().index.files.values()]
+    for file in files:
+        content = bytearray(Path(file.path).read_bytes() if file.path else file._memory)
         if how == "lose":
-            connection.execute("delete from records where rowid = ?", (id,))
+            del content[len(content) // 2 :]
         else:
-            flipped = bytearray(body)
-            flipped[-2] ^= 1  # usually in the last value
-            connection.execute("update records set body = ? where rowid = ?", (flipped, id))
-    return len(records)
+            content[::100] = bytes(byte ^ 1 for byte in content[::100])
+        if file.path:
+            with open(file.path, "r+b") as stream:
+                stream.write(content)
+                os.truncate(stream.fileno(), len(content))
+        else:
+            file._memory = content
+    return len(files)

@@ -192,7 +192,7 @@ class HostFaults:
             raise Skipped(f"{host.name} has no records in a file")
 
         def undo() -> None:
-            if any("a record is missing" in file.failure for file in files):
+            if any("damaged" in file.failure for file in files):
                 self._world.effects.count(f"table-damage-met-{fault.how}")
             # The final comparison of states reads every record.
             if host.node is node and not all(file.failure for file in files):

@@ -38,9 +38,9 @@ class SimNodes(Operator):
         self.asked: list[tuple[str, str]] = []
         """Address and call of everything but status and pieces."""
 
-    async def snapshot(self, address, group, *, covers=0, linearizable=False) -> SnapshotProgress:
+    async def snapshot(self, address, group, **options) -> SnapshotProgress:
         self.asked.append((address, "snapshot"))
-        return await super().snapshot(address, group, covers=covers, linearizable=linearizable)
+        return await super().snapshot(address, group, **options)
 
     async def manifest(self, address: str, group: GroupId) -> bytes:
         self.asked.append((address, "manifest"))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.machine.atomic import rows, transaction
+from raftlog.machine.atomic import record_index, rows, transaction
 
 
 @pytest.fixture(autouse=True)
@@ -11,5 +11,7 @@ def _small_buffers(monkeypatch):
     monkeypatch.setattr(rows, "RECORD_BYTES", 200)
     monkeypatch.setattr(rows, "BUFFER_BYTES", 600)
     monkeypatch.setattr(rows, "_BATCH_BYTES", 700)
+    monkeypatch.setattr(record_index, "MIN_FILE_BYTES", 2000)
+    monkeypatch.setattr(record_index, "MAX_FILE_BYTES", 8000)
     monkeypatch.setattr(transaction, "SWEEP_BYTES", 1000)
     monkeypatch.setattr(rows, "_SAVED_RECORD_BYTES", 180)

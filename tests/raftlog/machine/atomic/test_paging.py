@@ -3,13 +3,16 @@
 import datetime as dt
 from enum import Enum
 from typing import NamedTuple
+from unittest.mock import patch
 from uuid import UUID
 
 import msgspec
 import pytest
 
+from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import Machine, Table
 from raftlog.machine.atomic.paging import PageQuery, TablePage
+from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.result import Kind
 
 
@@ -70,10 +73,10 @@ def test_a_wrong_key_is_explained(asked):
 
 
 def test_a_page_reads_only_its_own_rows_and_never_shows_damage():
-    machine, statements = filled(int, range(2000)), []
+    machine = filled(int, range(2000))
     page(machine)
-    (connection := machine._raftlog_store.file._connection).set_trace_callback(statements.append)
-    assert page(machine, start="1500").rows == [[key, key] for key in range(1500, 1550)]
-    assert 0 < len(statements) < 20
-    connection.execute("update records set body = x'00'")
+    with patch.object(RecordFile, "read", autospec=True, side_effect=RecordFile.read) as read:
+        assert page(machine, start="1500").rows == [[key, key] for key in range(1500, 1550)]
+    assert 0 < read.call_count < 20
+    damage_records(machine._raftlog_store, "flip")
     assert ask(machine).kind is Kind.FAILED

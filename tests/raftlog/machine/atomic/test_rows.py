@@ -1,25 +1,48 @@
-"""A table's encoded rows against a dict, and under damage to their file."""
+"""A table's encoded rows against a dict, and under damage to their files."""
 
+import errno
 import random
-import sqlite3
+from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from raftlog import LocalFailure
+from raftlog.machine.atomic import record_index
+from raftlog.machine.atomic.derived_rows import DerivedRows
 from raftlog.machine.atomic.key_codec import END, FIRST
-from raftlog.machine.atomic.row_file import RowFile
+from raftlog.machine.atomic.record_file import RecordFile, TableFiles
 from raftlog.machine.atomic.rows import Rows, pack
-from raftlog.machine.local_failure import with_disk_remedy
+from raftlog.machine.atomic.table_stream import TableHead, read_saved, with_only_live_rows, write_files
 
 
 def new_rows(folder, content=()):
-    file = RowFile()
-    if folder is not None:
-        file.use_folder(folder)
-    rows = Rows(file, 0)
+    rows = Rows(files := TableFiles(folder))
     for key, value in content:
         rows.put(key, value)
-    return file, rows
+    return files, rows
+
+
+def saved(rows):
+    return list(write_files([TableHead("t", 0, rows.totals)], b"\x80", [rows.view()]))
+
+
+def load_saved(chunks, rows):
+    next(read_saved(chunks).tables)[1].load_into(rows)
+
+
+def change(rng, rows, model, removes):
+    key = b"k%d" % rng.randrange(200)
+    if rng.random() < removes:
+        rows.put(key, None)
+        model.pop(key, None)
+    else:
+        model[key] = rng.randbytes(rng.choice((0, 1, 5, 20, 20, 20, 20, 900)))
+        rows.put(key, model[key])
+
+
+def bytes_in(folder):
+    return sum(path.stat().st_size for path in folder.iterdir())
 
 
 def flat(batches):
@@ -29,131 +52,154 @@ def flat(batches):
 @pytest.mark.parametrize("seed", range(6))
 def test_rows_and_their_earlier_views_match_a_dict(seed, tmp_path):
     rng, model, views = random.Random(seed), {}, []
-    file, rows = new_rows(tmp_path if seed % 2 else None)
+    _, rows = new_rows(folder := tmp_path if seed % 2 else None)
     for step in range(3000):
+        change(rng, rows, model, 0.9 if step // 500 % 2 else 0.2)
         key, other = (b"k%d" % rng.randrange(200) for _ in range(2))
-        if rng.random() < (0.9 if step // 500 % 2 else 0.2):
-            rows.put(key, None)
-            model.pop(key, None)
-        else:
-            model[key] = rng.randbytes(rng.choice((1, 5, 20, 20, 20, 20, 900)))
-            rows.put(key, model[key])
         assert rows.get(other) == model.get(other)
         if step % 20 == 0:
             expected = sorted(row for row in model.items() if key <= row[0] < other)
             assert list(rows.scan(key, other)) == expected
             assert list(rows.scan(key, other, reverse=True)) == expected[::-1]
         if rng.random() < 0.01:
-            views.append((rows.view(file.view()), sorted(model.items())))
+            views.append((rows.view(), sorted(model.items())))
         if views and rng.random() < 0.02:
             view, expected = views.pop(rng.randrange(len(views)))
-            fresh_file, fresh = new_rows(None, expected)
             assert flat(batches := list(view.batches())) == expected
-            assert batches == list(fresh.view(fresh_file.view()).batches()), "the history does not matter"
-            view.file.close()
+            assert batches == list(new_rows(None, expected)[1].view().batches()), (
+                "the history does not matter"
+            )
+        if rng.random() < 0.01:
+            load_saved(saved(rows), rows := new_rows(folder)[1])
         if step % 700 == 350:
-            rows.load_packed(pack(rows.view(file.view()).batches()), rows.totals)
+            rows.load_packed(pack(rows.view().batches()), rows.totals)
         if step % 700 == 699:
-            rows.load(rows.view(file.view()).batches())
+            rows.load(rows.view().batches())
     assert rows.totals == new_rows(None, model.items())[1].totals
 
 
+@pytest.mark.parametrize("seed", range(6))
+def test_derived_rows_follow_their_source(seed, tmp_path):
+    def convert(key, value):
+        converted.append(key)
+        return value if seed == 5 else None if key.endswith(b"3") else value + key[-1:] * (key > b"k5")
+
+    rng, model, converted, earlier = random.Random(seed), {}, [], {}
+    (_, rows), derived = new_rows(folder := tmp_path if seed % 2 else None), DerivedRows(folder)
+    for number in range(60):
+        for _ in range(rng.choice((0, 1, 3, 30, 300)) if number else 300):
+            change(rng, rows, model, 0.9 if number // 10 % 2 else 0.2)
+        chunks = saved(rows) if rng.random() < 0.8 else list(with_only_live_rows(saved(rows)))
+        converted.clear()
+        view = derived.update(
+            lambda source, chunks=chunks: load_saved(chunks, source), convert, lambda share: None
+        )
+        assert sorted(converted) == sorted(key for key, _ in model.items() - earlier.items())
+        expected = [(key, convert(key, value)) for key, value in sorted(model.items())]
+        assert flat(view.batches()) == [row for row in expected if row[1] is not None]
+        earlier = model.copy()
+
+
 CONTENT = [(b"k%03d" % n, b"value %d" % n) for n in range(200)]
+MANY = [(b"k%04d" % n, b"value %d" % n) for n in range(5000)]
 
 
-def test_rows_need_no_recent_sqlite(tmp_path, monkeypatch):
-    statements, connect = [], sqlite3.connect
+def test_an_update_of_derived_rows_reads_only_what_has_changed(tmp_path):
+    (_, rows), derived = new_rows(tmp_path, MANY), DerivedRows(tmp_path)
 
-    def traced(*arguments, **options):
-        connection = connect(*arguments, **options)
-        connection.set_trace_callback(statements.append)
-        return connection
+    def update():
+        return derived.update(
+            lambda source: load_saved(saved(rows), source), lambda _, value: value * 2, print
+        )
 
-    monkeypatch.setattr(sqlite3, "connect", traced)
-    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 24, 0))
-    file, rows = new_rows(tmp_path, [(key, b"old") for key, _ in CONTENT] + CONTENT)
-    assert flat(rows.view(file.view()).batches()) == CONTENT
-    assert statements
-    assert not [sql for sql in statements if "sqlite_schema" in sql or "on conflict" in sql]
-
-
-@pytest.mark.parametrize(
-    "cause, is_disk", [("drop table records", False), ("pragma max_page_count = 1", True)]
-)
-def test_only_a_failure_of_the_file_is_blamed_on_the_disk(tmp_path, cause, is_disk):
-    file, _ = new_rows(tmp_path, CONTENT)
-    file._connection.execute(cause)
-    with pytest.raises(LocalFailure) as failure:
-        file.write(0, [(0, b"z", bytes(100_000))], ())
-    text = with_disk_remedy(failure.value, ": check the disk")
-    assert ("check the disk" in text, sqlite3.sqlite_version in text) == (is_disk, not is_disk)
+    update()
+    for key, _ in MANY[::500]:
+        rows.put(key, b"new")
+    with patch.object(RecordFile, "read", autospec=True, side_effect=RecordFile.read) as read:
+        view = update()
+    assert read.call_count < 100 < len(view.index.starts) / 5
 
 
-def test_no_flipped_bit_gives_a_wrong_answer(tmp_path):
+@pytest.mark.parametrize("pattern", ["updates", "removals", "quiet"])
+def test_the_files_stay_near_the_size_of_the_rows(tmp_path, pattern):
+    rng, (files, rows) = random.Random(1), new_rows(tmp_path, MANY)
+    keys = rng.sample([key for key, _ in MANY], len(MANY))
+    for step, key in enumerate(keys[:4900]):
+        rows.put(b"z%05d" % step if pattern == "quiet" else key, None if pattern == "removals" else b"other")
+        if step % 20 == 0:
+            saved(rows)
+            live = sum(rows.view().index.live.values())
+            assert bytes_in(tmp_path) < 1.7 * live + 3 * record_index.MAX_FILE_BYTES
+            assert len(list(tmp_path.iterdir())) < 8 * live / record_index.MAX_FILE_BYTES + 70
+    assert not files.failure
+
+
+def test_successive_snapshots_share_their_files(tmp_path):
+    _, rows = new_rows(tmp_path, MANY)
+    before = {each.checksum for each in saved(rows) if not isinstance(each, bytes)}
+    for key, _ in MANY[::500]:
+        rows.put(key, b"new")
+    new = [each for each in saved(rows) if not isinstance(each, bytes) and each.checksum not in before]
+    assert 0 < sum(map(len, new)) < bytes_in(tmp_path) / 30
+
+
+def test_the_live_rows_have_no_trace_of_a_removed_row(tmp_path):
+    _, rows = new_rows(tmp_path, CONTENT)
+    for key, _ in CONTENT[1::2]:
+        rows.put(key, None)
+    content = b"".join(with_only_live_rows(saved(rows)))
+    assert [key for key, _ in CONTENT if key in content] == [key for key, _ in CONTENT[::2]]
+
+
+@pytest.mark.parametrize("how", ["flip", "cut", "remove"])
+def test_no_damage_gives_a_wrong_answer(tmp_path, how):
     rng, detected = random.Random(1), 0
-    for _ in range(120):
-        file, rows = new_rows(tmp_path, CONTENT)
-        data = bytearray(file.path.read_bytes())
-        # Page headers and the index decide which record is found.
-        places = [at for at in range(100, len(data)) if at % 4096 < 16 or (data[at] and at // 4096 == 2)]
-        data[rng.choice(places if rng.random() < 0.7 else range(len(data)))] ^= 1 << rng.randrange(8)
-        file.path.write_bytes(data)
-        file._connection.execute("pragma shrink_memory")
+    for number in range(40):
+        files, rows = new_rows(folder := tmp_path / str(number), CONTENT)
+        data = bytearray((path := rng.choice(sorted(folder.iterdir()))).read_bytes())
+        data[at := rng.randrange(len(data))] ^= 1 << rng.randrange(8)
+        path.unlink() if how == "remove" else path.write_bytes(data[: at if how == "cut" else None])
         try:
             assert [(key, rows.get(key)) for key, _ in CONTENT] == CONTENT
             assert list(rows.scan(FIRST, END, reverse=True)) == CONTENT[::-1]
-            assert flat(rows.view(file.view()).batches()) == CONTENT
+            assert flat(rows.view().batches()) == CONTENT
         except LocalFailure:
             detected += 1
-            assert file.failure
-    assert detected > 30
-
-
-def test_a_lost_record_does_not_pass_for_absent_keys(tmp_path):
-    file, rows = new_rows(tmp_path, CONTENT)
-    (start,) = file._connection.execute("select start from records where rowid = 5").fetchone()
-    file._connection.execute("delete from records where rowid = 5")
-    with pytest.raises(LocalFailure, match="missing"):
-        rows.get(start)
-
-
-def test_an_outdated_record_reaches_no_reader_and_no_snapshot(tmp_path):
-    file, rows = new_rows(tmp_path, CONTENT)
-    old = file._connection.execute("select body from records where rowid = 5").fetchone()
-    for key, value in CONTENT:
-        rows.put(key, value.upper())
-    file._connection.execute("update records set body = ? where rowid = 5", old)
-    view = rows.view(file.view())
-    file.pin_views()
-    for reader in rows.scan(FIRST, END), view.batches():
-        with pytest.raises(LocalFailure, match="damaged"):
-            list(reader)
+            assert files.failure
+        with pytest.raises(LocalFailure):  # also if only dead bytes are damaged
+            saved(rows)
+    assert detected > 20
 
 
 def test_a_full_disk_is_a_local_failure(tmp_path):
-    file, rows = new_rows(tmp_path, CONTENT)
-    file._connection.execute("pragma max_page_count = 1")
-    with pytest.raises(LocalFailure, match="full") as caught:
+    files, rows = new_rows(tmp_path, CONTENT)
+    with (
+        patch("builtins.open", side_effect=OSError(errno.ENOSPC, "No space left")),
+        pytest.raises(LocalFailure, match="No space left"),
+    ):
         rows.put(b"large", bytes(50_000))
-    assert caught.value.__cause__.sqlite_errorcode == sqlite3.SQLITE_FULL
+    with pytest.raises(LocalFailure):
+        rows.get(CONTENT[50][0])
+    assert files.failure
 
 
 def test_files_last_only_as_long_as_they_are_needed(tmp_path):
-    file, rows = new_rows(tmp_path, CONTENT[:3])
+    _, rows = new_rows(tmp_path, CONTENT[:3])
     assert not list(tmp_path.iterdir())
     rows.put(b"a", bytes(1000))
-    view = rows.view(file.view())
-    rows.put(b"b", bytes(1000))
-    assert list(tmp_path.glob("*-wal"))
+    view = rows.view()
+    rows.put(b"a", b"x" * 5000)
+    rows.release()
+    assert flat(view.batches()) == [(b"a", bytes(1000)), *CONTENT[:3]]
     del view
-    rows.put(b"c", bytes(1000))
-    assert list(tmp_path.iterdir()) == [file.path]
-    view = rows.view(file.view())
-    file.close()
     assert not list(tmp_path.iterdir())
-    assert len(flat(view.batches())) == 6
 
 
-def test_a_deleted_folder_is_created_again(tmp_path):
-    file, _ = new_rows(tmp_path / "scratch", CONTENT)
-    assert file.path.is_file()
+def test_rows_outlast_the_folder_from_which_they_were_adopted(tmp_path):
+    (_, first), (_, second) = new_rows(tmp_path / "first", CONTENT), new_rows(tmp_path / "second")
+    second.adopt(first.view())
+    first.put(b"a", bytes(1000))
+    for path in (tmp_path / "first").iterdir():
+        path.unlink()
+    assert list(second.scan(FIRST, END)) == CONTENT
+    assert all(Path(file.path).parent.name == "second" for file in second.view().index.files.values())

@@ -11,12 +11,12 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from raftlog import Machine, Table
+from raftlog import LocalFailure, Machine, Table
 from raftlog.core.deployment import Switch, encode_record
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.atomic.state import MAGIC
 from raftlog.machine.atomic.store import store_of
+from raftlog.machine.atomic.table_stream import MAGIC
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
@@ -82,7 +82,14 @@ def take_over(old, machine, folder=None, *, accepts_loss=False):
 
 
 def count_files(folder):
-    return len(list(folder.glob("*.db")))
+    return len(list(folder.iterdir()))
+
+
+def has_only_files_of(folder, machine):
+    tables = store.tables.values() if (store := store_of(machine)) else ()
+    return {*map(str, folder.iterdir())} == {
+        file.path for table in tables for file in table.rows.view().index.files.values()
+    }
 
 
 # -- snapshots
@@ -107,7 +114,7 @@ def test_a_class_without_tables_writes_the_usual_snapshot():
 @pytest.mark.parametrize("kind", ["table", "dict"])
 def test_a_later_format_or_a_missing_chunk_is_rejected(kind):
     with pytest.raises(ValueError, match="upgrade raftlog"):
-        shop(kind)().restore([MAGIC + msgspec.msgpack.encode([2, "anything"])], 1)
+        shop(kind)().restore([MAGIC + msgspec.msgpack.encode([3, "anything"])], 1)
     with pytest.raises(msgspec.DecodeError):
         shop(kind)().restore(chunks_of(filled(shop()).machine)[:-1], 1)
 
@@ -230,19 +237,21 @@ def test_a_crossing_converts_only_what_has_changed_since_the_rehearsal(converted
     assert len(converted) == 8
 
 
-def test_a_damaged_record_of_the_rehearsal_changes_no_row():
-    old, new = filled(shop()), Applier(shop(value=WiderRow))
+def test_a_damaged_file_of_the_rehearsal_changes_no_row(tmp_path):
+    old, new = filled(shop()), Applier(shop(value=WiderRow), folder=tmp_path)
     (takeover := Takeover(new, accepts_loss=False)).rehearse(snapshot(old))
-    with takeover._tables._rehearsed["rows"]._file.getbuffer() as content:
-        content[bytes(content).index(b"tea")] ^= 1
-    assert {row.item for row in takeover.restore(snapshot(old)).state.machine.rows.values()} == {"tea"}
+    for path in tmp_path.iterdir():
+        path.write_bytes(path.read_bytes().replace(b"tea", b"tee"))
+    with pytest.raises(LocalFailure):
+        list(takeover.restore(snapshot(old)).state.machine.rows.values())
 
 
 def test_rows_reach_the_file_while_they_arrive_and_unused_states_lose_it(tmp_path):
     old = filled(shop(), {f"k{n:03}": Row("tea", 1) for n in range(800)})
     takeover, files = Takeover(Applier(shop(value=CappedRow), folder=tmp_path), accepts_loss=False), []
     rehearsed = takeover.rehearse(files.append(count_files(tmp_path)) or piece for piece in snapshot(old))
-    assert (files[-10], count_files(tmp_path), rehearsed.dropped) == (1, 0, [])
+    assert files[-10] > 0
+    assert rehearsed.dropped == []
     old.machine.rows["z"] = Row("jam", 9)
     with pytest.raises(StateLost) as kept_frames:
         takeover.restore(snapshot(old))
@@ -271,10 +280,10 @@ def test_a_migration_copies_or_renames_rows(tmp_path, before, after):
         machine = versions.migrate(machine, 2)
         rows = getattr(machine, name)
         assert (rows, machine.sold, type(rows) is dict) == (ROWS, 7, after != "table")
-        assert count_files(tmp_path) == (after == "table")
+        assert has_only_files_of(tmp_path, machine)
 
 
-def test_a_chain_of_migrations_holds_few_rows_and_leaves_one_file(tmp_path):
+def test_a_chain_of_migrations_holds_few_rows_and_leaves_only_its_own_files(tmp_path):
     held = []
 
     def widen(self, old):
@@ -293,7 +302,8 @@ def test_a_chain_of_migrations_holds_few_rows_and_leaves_one_file(tmp_path):
         for version in steps:
             migrated = versions.migrate(migrated, version)
         assert migrated.rows == {key: WiderRow("tea", row.count + 1) for key, row in ROWS.items()}
-        assert count_files(tmp_path) == 1
+    del machine
+    assert has_only_files_of(tmp_path, migrated)
     assert max(held) < 20
 
 
@@ -316,7 +326,7 @@ def test_a_failed_migration_leaves_the_old_state_and_no_new_file(tmp_path, befor
     with pytest.raises((ZeroDivisionError, TypeError, MachineRefused)) as kept_frames:
         versions.migrate(machine, 2)
     assert chunks_of(machine) == chunks
-    assert count_files(tmp_path) == (before == "table"), kept_frames
+    assert has_only_files_of(tmp_path, machine), kept_frames
 
 
 def test_a_migration_fails_if_no_snapshot_could_hold_its_result(tmp_path):

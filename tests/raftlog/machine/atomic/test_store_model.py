@@ -45,6 +45,6 @@ def test_damage_never_becomes_a_result(how) -> None:
     with small_buffers(Counter()):
         machine = checked_machine(30)
         machine.run(Context(), "c", 0, [Step("put", slot, 1) for slot in range(50)], "returns")
-        assert damage_records(store_of(machine).file, how)
+        assert damage_records(store_of(machine), how)
         with pytest.raises(LocalFailure):
             all(("c", slot) in machine.boxes for slot in range(50))

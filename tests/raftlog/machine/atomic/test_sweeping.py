@@ -58,7 +58,7 @@ class File:
         return len(self.data)
 
 
-def run(place, script, *, size=0, level=11):
+def run(place, script, *, size=0, level=11, folder=None):
     """Run a script under a limit of ten large rows. Return the state, the error and the peak memory."""
 
     def play(machine, old=None):
@@ -87,6 +87,7 @@ def run(place, script, *, size=0, level=11):
         try:
             if place == "migration":
                 old, machine = machine, Files()
+                machine.use_scratch_folder(folder)
                 old.migrate_in_transaction(lambda: machine._succeed(old))
             elif place == "query":
                 machine.read()
@@ -135,8 +136,8 @@ def test_a_command_meets_the_limit_before_it_holds_much_more(script):
         ("migration", LARGE, "for key in [*files] * 2: files[key] = File(files[key].data, (1,))"),
     ],
 )
-def test_a_pass_over_more_than_the_limit_succeeds_in_little_memory(place, size, script):
-    _, error, peak = run(place, script, size=size)
+def test_a_pass_over_more_than_the_limit_succeeds_in_little_memory(place, size, script, tmp_path):
+    _, error, peak = run(place, script, size=size, folder=tmp_path)
     assert error is None
     assert peak < 70 * LARGE
 

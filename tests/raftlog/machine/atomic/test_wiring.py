@@ -10,6 +10,7 @@ from typing import Annotated, TypeVar
 import pytest
 from typing_extensions import TypeAliasType
 
+from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import (
     ByKey,
     Context,
@@ -156,7 +157,7 @@ def test_damage_is_no_result_even_if_the_class_catches_everything():
     machine = Careless()
     machine.names = dict.fromkeys(map(str, range(200)), 1)
     machine = copy.copy(machine)
-    machine._raftlog_store.file._connection.execute("delete from records")
+    damage_records(machine._raftlog_store, "flip")
     assert machine.query(encode_call(Careless.find)).kind is Kind.FAILED
     with pytest.raises(LocalFailure):
         machine.apply(encode_call(Careless.use), Context())

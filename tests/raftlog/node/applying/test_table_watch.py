@@ -2,19 +2,18 @@
 
 import asyncio
 import gc
-import os
 from pathlib import Path
 
 import pytest
 
+from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import Machine, QuotaUsage, Table, command, query
 from raftlog.admin import Refused
-from raftlog.machine.atomic.row_file import RowFile
+from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import encode_call
 from raftlog.machine.state_kinds import for_other_threads
 from raftlog.node.conditions import Notice, Problem
-from raftlog.storage import DiskError
 from raftlog.testing.server import SimPorts
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.support.cluster import (
@@ -25,7 +24,6 @@ from tests.support.cluster import (
     run_cluster,
     wait_for_equal_states,
     wait_for_leader,
-    wait_for_log_line,
 )
 from tests.support.polling import until
 
@@ -65,15 +63,14 @@ def run(scenario, machine=Counts, **options):
     run_cluster(main, machine=machine, **options)
 
 
+def paths_of(machine):
+    tables = store_of(machine).tables.values()
+    return [Path(file.path) for table in tables for file in table.rows.view().index.files.values()]
+
+
 def damage(machine):
-    file = store_of(machine).file
-    os.truncate(file.path, 4096)
-    file._connection.execute("pragma shrink_memory")
-    return file.path
-
-
-def is_open(path):
-    return any(path.name in os.path.realpath(each) for each in Path("/proc/self/fd").glob("*"))
+    assert damage_records(store_of(machine), "flip")
+    return paths_of(machine)[0]
 
 
 def conditions(host):
@@ -107,9 +104,8 @@ def test_a_damaged_replica_rebuilds_itself(finder, nodes, tmp_path):
         await wait_for_equal_states(world)
         assert machine_of(host).total() == 200
         assert list(conditions(host)) == [Notice.TABLES_REBUILT]
-        assert "malformed" in conditions(host)[Notice.TABLES_REBUILT]
-        assert len(list(tmp_path.glob("*.db"))) == nodes
-        assert not is_open(path)
+        assert "damaged" in conditions(host)[Notice.TABLES_REBUILT]
+        assert {*tmp_path.iterdir()} == {path for each in world.hosts for path in paths_of(machine_of(each))}
         await host.crash()
         await host.start()
         await wait_for_equal_states(world)
@@ -138,22 +134,27 @@ def test_idle_groups_rebuild_on_all_nodes_at_once():
     run(scenario)
 
 
-@pytest.mark.parametrize("nodes, pages", [(1, 3), (3, 3), (3, 8)])
-def test_a_command_takes_effect_once_when_all_disks_have_space_again(nodes, pages, monkeypatch, tmp_path):
-    """With 3 pages, even the snapshot cannot be restored."""
-    adjust, limit = RowFile._adjust, [1 << 20]
+@pytest.mark.parametrize("nodes, room", [(1, 3000), (3, 3000), (3, 60_000)])
+def test_a_command_takes_effect_once_when_all_disks_have_space_again(nodes, room, monkeypatch, tmp_path):
+    """With 3000 bytes, even the snapshot cannot be restored."""
+    limit = [1 << 30]
 
-    def limited(self, connection, **options):
-        adjust(self, connection, **options)
-        connection.execute(f"pragma max_page_count = {limit[0]}")
+    def limited(original):
+        def use_space(*arguments):
+            if sum(path.stat().st_size for path in tmp_path.iterdir()) > limit[0]:
+                raise OSError("the disk is full")
+            return original(*arguments)
 
-    monkeypatch.setattr(RowFile, "_adjust", limited)
+        return use_space
+
+    monkeypatch.setattr(RecordFile, "append", limited(RecordFile.append))
+    monkeypatch.setattr(RecordFile, "_create", limited(RecordFile._create))
 
     async def scenario(world, client):
         await client.call(Counts.add, 400)
         await snapshot(saved := leader_of(world))
-        limit[0] = pages
-        adding = world.loop.create_task(client.call(Counts.add, 1500))
+        limit[0] = room
+        adding = world.loop.create_task(client.call(Counts.add, 5000))
         await asyncio.sleep(12)
         assert not adding.done()
         for host in world.hosts:
@@ -161,9 +162,8 @@ def test_a_command_takes_effect_once_when_all_disks_have_space_again(nodes, page
             assert "skip" not in problem
         with pytest.raises(Refused, match=r"may lack later writes.*disk is full"):
             await world.operator().snapshot(f"{saved.name}:2", 0)
-        assert len(list(tmp_path.glob("*.db"))) <= nodes
-        limit[0] = 1 << 20
-        assert await adding == 1900
+        limit[0] = 1 << 30
+        assert await adding == 5400
         await wait_for_equal_states(world)
         assert all(list(conditions(host)) == [Notice.TABLES_REBUILT] for host in world.hosts)
 
@@ -188,7 +188,7 @@ def test_damage_in_a_hook_does_not_stop_the_node():
     run(scenario, Timed)
 
 
-def test_a_comparison_names_the_table_and_repairs_it():
+def test_a_comparison_names_the_table_and_repairs_it(tmp_path):
     async def scenario(world, client):
         await client.call(Counts.add, 100)
         await wait_for_equal_states(world)
@@ -199,28 +199,9 @@ def test_a_comparison_names_the_table_and_repairs_it():
         await wait_for_equal_states(world)
         assert leader.counts.differences.keys() & {"counts", "other"} == {"counts"}
         assert machine_of(host).total() == 100
-        assert not store_of(wrong).file.path.exists()
+        assert {*tmp_path.iterdir()} == {path for each in world.hosts for path in paths_of(machine_of(each))}
 
     run(scenario)
-
-
-def test_a_failed_snapshot_keeps_no_wal(monkeypatch, tmp_path):
-    kept = DiskError("No space left on device")
-
-    class FullWriter:
-        async def write(self, piece):
-            raise kept
-
-    async def scenario(world, client):
-        await client.call(Counts.add, 100)
-        node = leader_of(world).node
-        monkeypatch.setattr(node.wal.snapshots, "begin", lambda *arguments: FullWriter())
-        node.replica(0).snapshot_schedule.request()
-        await wait_for_log_line(world, "a snapshot could not be written")
-        assert await client.call(Counts.add, 100) == 200
-        assert not list(tmp_path.glob("*-wal"))
-
-    run(scenario, nodes=1)
 
 
 class Notes(Machine, atomic=True):
@@ -288,11 +269,11 @@ def test_a_class_gains_and_loses_tables(tmp_path):
         schedule = host.node.replica(0).snapshot_schedule
         assert schedule._would_replay_files
         await snapshot(host)
-        return schedule._would_replay_files, len(list(tmp_path.glob("*.db")))
+        return schedule._would_replay_files, any(tmp_path.iterdir())
 
     async def scenario(world, client):
-        assert await deploy(world, OnDisk) == (True, 1)
-        assert await deploy(world, InMemoryAgain) == (False, 0)
+        assert await deploy(world, OnDisk) == (True, True)
+        assert await deploy(world, InMemoryAgain) == (False, False)
         assert machine_of(world.hosts[0]).total == 100
 
     run(scenario, InMemory, nodes=1)

@@ -88,6 +88,6 @@ async def test_operators_see_sizes_rows_and_limits(tmp_path):
         )
 
         # A page that meets damage waits for the rebuild.
-        server.node.replica(0).applier.machine._raftlog_store.file.fail("a record is damaged")
+        server.node.replica(0).applier.machine._raftlog_store.files.fail("a record is damaged")
         assert await rows("one") == expected
         assert "a record is damaged" in str(server.status().impairments)

@@ -1,0 +1,158 @@
+"""`RecordFile`: a file to which a table appends records, and which snapshots share once it is sealed.
+
+A start trusts only snapshots and the log, so a file needs no recovery. It is open only during a read or a write.
+"""
+
+import hashlib
+import os
+import threading
+import weakref
+from collections.abc import Callable
+from contextlib import suppress
+from io import FileIO
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from xxhash import xxh3_64
+
+from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.util.fsync import sync_path
+
+SUFFIX: Final = ".rows"
+_MIN_SYNCED_BYTES: Final = 64 << 10
+"""A smaller file is left for its snapshot to sync."""
+_numbers = count()
+
+
+class TableFiles:
+    """What the tables of one instance have in common. Invariant: after a failure, nothing more is read or written."""
+
+    def __init__(self, folder: Path | None = None) -> None:
+        self.folder = folder
+        """Where new files are created; None to keep them in memory."""
+        self.failure = ""
+        """Why the files can no longer be trusted, so that the state must be rebuilt; empty if they are sound."""
+        self.written = 0
+        """The bytes of all records that were written so far."""
+
+    def fail(self, problem: object) -> LocalFailure:
+        """Mark the files as unusable, and return the exception to raise."""
+        self.failure = self.failure or f"a file of the tables failed: {problem}"
+        return LocalFailure(self.failure)
+
+
+class RecordFile:
+    """Bytes that grow until they are sealed. Any thread may use the methods, which raise OSError.
+
+    The file is removed with the last reference to this object.
+    """
+
+    def __init__(self, folder: Path | None) -> None:
+        self.size = 0
+        self.path = ""
+        """Empty while the content is in memory."""
+        self._folder = folder
+        self._memory: bytes | bytearray = bytearray()
+        self._source: SharedFile | None = None
+        """The file of a snapshot, if this object only reads that in place."""
+        self._written = xxh3_64()
+        self._checksum: bytes | None = None
+        self._is_sealed = False
+        self._lock = threading.Lock()
+
+    @classmethod
+    def of(cls, shared: SharedFile) -> "RecordFile":
+        """Return a sealed file that reads a snapshot's file in place."""
+        file = cls(None)
+        file.size, file._checksum, file._source, file._is_sealed = len(shared), shared.checksum, shared, True
+        if shared.path is None:
+            file._memory = b"".join(shared.pieces())
+        else:
+            file.path = str(shared.path)
+        return file
+
+    def read(self, offset: int, length: int) -> bytes:
+        if not self.path:
+            return bytes(self._memory[offset : offset + length])
+        with FileIO(self.path) as file:  # unlike a bare descriptor, this is closed if a query is interrupted
+            return os.pread(file.fileno(), length, offset)
+
+    def append(self, data: bytes) -> int | None:
+        """Add data and return its offset, or return None if the file is sealed."""
+        with self._lock:
+            if self._is_sealed:
+                return None
+            if self._folder is None:
+                self._memory += data
+            else:
+                if not self.path:
+                    self._create(lambda path: path.touch(mode=0o600, exist_ok=False))
+                with open(self.path, "r+b") as file:
+                    file.seek(self.size)
+                    file.write(data)
+            self._written.update(data)
+            self.size += len(data)
+            return self.size - len(data)
+
+    def sync(self) -> None:
+        """Write the file's dirty pages now, which would otherwise delay the log or a snapshot."""
+        if self.path and self.size >= _MIN_SYNCED_BYTES:
+            sync_path(Path(self.path))
+
+    def in_folder(self, folder: Path | None) -> "RecordFile":
+        """Seal the file, and return one with its content that lasts as long as `folder`: itself, a link or a copy."""
+        content = self._seal()
+        if self._source is None and self._folder == folder:
+            return self
+        file = RecordFile(folder)
+        file.size, file._written, file._checksum, file._is_sealed = (
+            self.size,
+            self._written,
+            self._checksum,
+            True,
+        )
+        if folder is None:
+            file._memory = b"".join(content.pieces())
+        else:
+            file._create(content.place)
+        return file
+
+    def share(self) -> SharedFile:
+        """Seal the file, and return it for a snapshot. The first call reads, verifies and syncs the whole file."""
+        content = self._seal()
+        if self._checksum is None:
+            found, checksum = xxh3_64(), hashlib.sha256()
+            for piece in content.pieces():
+                found.update(piece)
+                checksum.update(piece)
+            if found.intdigest() != self._written.intdigest():
+                raise OSError("it is damaged")
+            self.sync()
+            self._checksum = checksum.digest()
+        return self._seal()
+
+    def _seal(self) -> SharedFile:
+        with self._lock:
+            self._is_sealed, self._memory = True, bytes(self._memory)
+            return SharedFile(
+                Path(self.path) if self.path else self._memory, self.size, self._checksum, owner=self
+            )
+
+    def _create(self, make: Callable[[Path], None]) -> None:
+        """Let `make` create the file under an unused name."""
+        assert self._folder is not None, "a file in memory has no name"
+        self._folder.mkdir(exist_ok=True)  # its name invites cleanup jobs
+        while not self.path:
+            path = self._folder / f"{next(_numbers)}{SUFFIX}"
+            with suppress(FileExistsError):
+                make(path)
+                self.path = os.path.abspath(path)
+        weakref.finalize(self, _remove, self.path, os.getpid())
+
+
+def _remove(path: str, creator: int) -> None:
+    if os.getpid() == creator:  # and not a fork
+        with suppress(OSError):
+            os.unlink(path)

@@ -1,0 +1,14 @@
+"""When to repeat work on tables that is done ahead of a pause, and that costs what has changed since the last round."""
+
+from typing import Final
+
+from raftlog.core.ids import Micros
+
+MIN_ROUND_PAUSE: Final[Micros] = 1_000_000
+"""The min time between two rounds while a node is ready, and waits for others."""
+_SHORT_ROUND: Final[Micros] = 200_000
+
+
+def needs_another_round(duration: Micros, earlier: Micros | None) -> bool:
+    """Return whether a node is not ready yet: its last round was long, and rounds still get shorter."""
+    return duration > _SHORT_ROUND and (earlier is None or duration < earlier * 4 // 5)

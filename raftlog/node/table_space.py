@@ -1,0 +1,118 @@
+"""`TableSpace`: keeps tables from filling the disk, so that reads, deletions, snapshots and backups stay possible.
+
+Each node works out how large a group's tables may get on its disk. The leader puts a limit into the log, because all
+replicas must reject the same commands.
+"""
+
+import asyncio
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from raftlog.core.deployment import CodeReport, encode_table_limit
+from raftlog.core.ids import NOTHING, EntryId, Micros, NodeId
+from raftlog.core.ready import Proposed
+from raftlog.core.versions import SHARES_TABLES
+from raftlog.node.conditions import Condition, Notice
+from raftlog.node.state.replica_state import ReplicaState
+from raftlog.util.units import format_size
+
+RESERVED_BYTES = 192 << 20
+"""For the log, and for the replaced files that snapshots still hold. Small tables need eight times their size."""
+MIN_LIMIT = 1 << 20
+_AMPLE_BYTES: Final = 1 << 30
+"""While tables may grow by so much, the log has no limit."""
+_CHECK_SECONDS: Final = 1.0
+
+
+class TableSpace:
+    """One replica's share of its node's free disk space."""
+
+    def __init__(self, replica: ReplicaState) -> None:
+        self._replica = replica
+        self._context = replica.context
+        self.own_limit = 0
+        """The bytes of rows that this node has space for in the group; 0 if that is ample or unknown."""
+        self._shortage = ""
+        self._appended: EntryId = NOTHING
+
+    @property
+    def size(self) -> int:
+        """The bytes of the keys and values of all tables."""
+        return sum(size for _, size in self._replica.apply_queue.table_watch.state.table_sizes().values())
+
+    @property
+    def needed_bytes(self) -> int:
+        """The free space that the present rows need: for the next snapshots, a backup's export and any second copy."""
+        return int(self.size * (self._bytes_per_row_byte - 1))
+
+    @property
+    def _bytes_per_row_byte(self) -> float:
+        return 4 if len(self._replica.raft.state.membership.ids) == 1 else 2.5
+
+    @property
+    def _limit_in_force(self) -> int:
+        return self._replica.applier.gate.table_limit
+
+    async def run(self) -> None:
+        """Follow the free space for ever."""
+        while True:
+            await asyncio.sleep(_CHECK_SECONDS)
+            if self._replica.may.inspect:  # otherwise the size is unknown
+                self._measure()
+            if self.own_limit or self._limit_in_force:
+                self._context.schedule_full_run()
+
+    def _measure(self) -> None:
+        self.own_limit, self._shortage = 0, ""
+        if (free := self._context.free_bytes()) is None:
+            return
+        needs = [each for each in self._context.table_needs() if each[0]]
+        needed = sum(need for _, need in needs) + min(RESERVED_BYTES, 8 * sum(size for size, _ in needs))
+        if (room := int((free - needed) / self._bytes_per_row_byte / max(1, len(needs)))) < _AMPLE_BYTES:
+            self.own_limit = max(MIN_LIMIT, self.size + room)
+        if self.own_limit and self.size > self.own_limit * 9 // 10:
+            self._shortage = (
+                f"its disk has {format_size(free)} free, and snapshots and backups of its tables need "
+                f"{format_size(needed)}"
+            )
+
+    def lead(self, reports: Mapping[NodeId, CodeReport], now: Micros) -> None:
+        """Append the limit that the leader and a quorum have space for, if that has changed enough."""
+        raft, state = self._replica.raft, self._replica.raft.state
+        is_pending = state.term == self._appended.term and self._replica.applied < self._appended.index
+        if (
+            is_pending
+            or state.membership.versions.level < SHARES_TABLES
+            or self._replica.applier.gate.deployment is None
+        ):
+            return
+        limits = {node: each.table_limit for node, each in reports.items() if each.table_limit}
+        own, quorum = limits.get(state.node), state.membership.quorum
+
+        def quorum_exceeds(limit: int) -> bool:
+            return quorum.agrees(lambda node: node not in limits or limits[node] > limit)
+
+        # A minority with small disks must not stop all writes. Such a node stops applying, as on any full disk.
+        binding = (limit for limit in sorted(limits.values()) if limit == own or not quorum_exceeds(limit))
+        wanted, current = next(binding, 0), self._limit_in_force
+        is_close = (
+            wanted and current and abs(wanted - current) <= max(wanted // 100, (wanted - self.size) // 4)
+        )
+        if wanted != current and not is_close and not (state.constraints.holds_log or state.disk.full):
+            if isinstance(outcome := raft.propose_no_op(encode_table_limit(wanted), now), Proposed):
+                self._appended = outcome.id
+
+    def conditions(self) -> Iterator[Condition]:
+        limit, cause = self._limit_in_force, self._shortage
+        if not cause and limit and self.size > limit * 9 // 10:
+            cause = "the disks of other nodes are nearly full"
+        if cause:
+            rejects = (
+                f" Commands that would grow the tables beyond {format_size(limit)} are rejected."
+                if limit
+                else ""
+            )
+            yield Condition(
+                Notice.TABLES_NEED_SPACE,
+                f"{cause}, and the tables have {format_size(self.size)}.{rejects} Remove rows, or free some space",
+            )

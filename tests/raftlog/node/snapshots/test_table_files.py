@@ -1,0 +1,368 @@
+"""Snapshots share the files of tables: what that costs, what copies hold, and what happens to damaged files."""
+
+import asyncio
+from datetime import timedelta
+from hashlib import shake_128
+from itertools import count
+from typing import Annotated
+from unittest.mock import patch
+
+import pytest
+
+from jepsen_like.sim.node.disks.table_files import damage_records
+from raftlog import ByKey, Context, Machine, Table, TableLimitExceeded, command, query
+from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.snapshots import take_snapshot
+from raftlog.core.membership_change import AddLearner
+from raftlog.core.versions import SHARES_TABLES
+from raftlog.machine.atomic import derived_rows
+from raftlog.machine.atomic.store import store_of
+from raftlog.node import table_space
+from raftlog.node.applying import table_watch
+from raftlog.node.conditions import Notice
+from raftlog.node.snapshots.retention import Retention
+from raftlog.node.splitting import preparer
+from raftlog.testing.server import SimPorts
+from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
+from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force, wait_until_ready
+from tests.support.cluster import (
+    as_member,
+    client_of,
+    follower_of,
+    leader_of,
+    machine_of,
+    node_of,
+    run_cluster,
+    wait_for_equal_states,
+)
+from tests.support.placement import begin_split, group_list
+from tests.support.scenarios import simulated
+
+ROWS = 300
+CHECK_SECONDS = 40
+SHORT_LOG = Retention(keep_entries=1)
+
+
+def text(id: int, edition: int) -> str:
+    return shake_128(b"%d %d" % (id, edition)).hexdigest(10)
+
+
+class Notes(Machine):
+    notes: Annotated[Table[int, str], ByKey]
+
+    @command(shard_by="first")
+    def edit(self, first: int, count: int, edition: int) -> None:
+        self.notes.update({id: text(id, edition) for id in range(first, first + count)})
+
+    @command(shard_by="first")
+    def remove(self, first: int, count: int) -> None:
+        for id in range(first, first + count):
+            del self.notes[id]
+
+    @command(shard_by="id")
+    def edit_later(self, context: Context, id: int) -> None:
+        context.call_after(timedelta(seconds=1), Notes.edit, id, 1, 1)
+
+    @query(shard_by="id")
+    def read(self, id: int) -> str | None:
+        return self.notes.get(id)
+
+
+class Wider(Notes):
+    name = "Notes"
+    notes: Annotated[Table[int, str | None], ByKey]
+
+
+@pytest.fixture(autouse=True)
+def _scratch(monkeypatch, tmp_path):
+    monkeypatch.setattr(table_watch, "MIN_CHECK_PAUSE", 1.0)
+    monkeypatch.setattr(table_watch, "CHECK_SECONDS", CHECK_SECONDS)
+    numbers = count()
+
+    def scratch(ports, folder):
+        (path := tmp_path / f"scratch-{next(numbers)}").mkdir()
+        return path
+
+    monkeypatch.setattr(SimPorts, "scratch", scratch)
+
+
+def _run_notes(scenario, retention=SHORT_LOG, **options):
+    async def begin(world):
+        await asyncio.sleep(2)
+        await call(world, Notes.edit, 0, ROWS, 1)
+        await snapshot(world)
+        await call(world, Notes.edit, 7, 1, 1)
+        await snapshot(world)
+        await scenario(world)
+
+    run_cluster(begin, machine=Notes, retention=retention, **options)
+
+
+notes_test = simulated(_run_notes, provided=1)
+
+
+async def call(world, *arguments):
+    async with client_of(world, "writer", deadline=60) as client:
+        return await client.call(*arguments)
+
+
+async def snapshot(world):
+    await asyncio.sleep(1)
+    for host in filter(lambda host: host.node, world.hosts):
+        await take_snapshot(SimNodes(world), f"{host.name}:2", 0, stall_timeout=30)
+    await asyncio.sleep(1)
+
+
+def files(host, suffix):
+    return {name: content for name, content in host.disk.platter.contents().items() if name.endswith(suffix)}
+
+
+async def assert_is_whole(world):
+    assert await call(world, Notes.read, 5) == text(5, 1)
+    await wait_for_equal_states(world)
+    for host in world.hosts:
+        assert machine_of(host).notes == {id: text(id, 1) for id in range(ROWS)}
+
+
+# -- costs
+
+
+@notes_test()
+async def test_a_snapshot_after_a_few_changes_keeps_nearly_all_files(world):
+    before = files(host := leader_of(world), ".shared")
+    for id in range(0, ROWS, 60):
+        await call(world, Notes.edit, id, 1, 2)
+    await snapshot(world)
+    added = sum(len(content) for name, content in files(host, ".shared").items() if name not in before)
+    assert 0 < added < sum(map(len, before.values())) / 5
+    assert not files(host, ".spare")
+    assert not node_of(host).wal.snapshots.exports(0), "nobody has asked for a copy"
+
+
+@notes_test(level=SHARES_TABLES - 1)
+async def test_snapshots_hold_the_rows_while_a_member_could_not_read_files(world):
+    assert not [name for host in world.hosts for name in files(host, ".shared")]
+
+
+@notes_test(retention=Retention(bytes=200_000, keep_entries=1))
+async def test_costly_entries_make_a_snapshot_due_and_do_not_shorten_the_log(world):
+    state = node_of(leader_of(world)).replica(0).raft.state
+    start = state.applied
+    for edition in range(12):
+        await call(world, Notes.edit, 0, ROWS, edition)
+        await asyncio.sleep(1)
+        assert state.applied - state.snapshot.index <= 3
+    assert state.log.first <= start + 1
+    for _ in range(2):
+        await call(world, Notes.edit, 0, 1, 1)
+        await snapshot(world)
+    assert state.log.first > start + 10
+
+
+@notes_test()
+async def test_a_crossing_converts_only_the_rows_that_have_changed_since_the_last_round(world):
+    await restart(world, Wider, canary := follower_of(world))
+    await call(world, Notes.edit, 0, 100, 2)
+    await asyncio.sleep(3)
+    with patch("raftlog.machine.taking_over.table_takeover.convert_row", side_effect=AssertionError):
+        await deployer_of(canary).standby._rehearse(deployer_of(canary).standby._replay.helper.write())
+    await restart(world, Wider, *(host for host in world.hosts if host is not canary))
+    await wait_until_in_force(*world.hosts)
+    assert [await call(world, Notes.read, id) for id in (99, 100)] == [text(99, 2), text(100, 1)]
+
+
+@notes_test()
+async def test_a_split_divides_all_rows_before_its_pause_and_then_only_the_changes(world):
+    convert_all, while_sealed = derived_rows._convert_all, []
+
+    def observed(*arguments):
+        while_sealed.append(any(node_of(host).replica(0).applier.seal for host in world.hosts))
+        convert_all(*arguments)
+
+    with (
+        patch.object(preparer, "MIN_PREPARED_BYTES", 1),
+        patch.object(derived_rows, "_convert_all", observed),
+    ):
+        await begin_split(world, "notes", 2)
+        edits = 0
+        while not any(split.finished_at for split in group_list(world).splits):
+            await call(world, Notes.edit, edits, 1, 2)
+            edits += 1
+    assert while_sealed == [False] * 6
+    async with client_of(world, "reader") as client:
+        found = await client.call_many(Notes.read, [(id,) for id in range(ROWS)])
+    assert [each.value for each in found] == [text(id, 1 + (id < edits)) for id in range(ROWS)]
+
+
+# -- copies
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_backup_has_only_the_live_rows_and_its_export_is_removed(nodes, tmp_path):
+    async def scenario(world):
+        await call(world, Notes.remove, 10, 1)
+        await call(world, Notes.edit, 20, 1, 2)
+        await back_up_to(SimNodes(world), file := tmp_path / "backup")
+        check_backup(file)
+        assert any(text(10, 1).encode() in each for each in files(world.hosts[0], ".shared").values())
+        found = [text(*row).encode() in file.read_bytes() for row in ((10, 1), (20, 1), (20, 2), (30, 1))]
+        assert found == [False, False, True, True]
+        assert any(node_of(host).wal.snapshots.exports(0) for host in world.hosts)
+        await asyncio.sleep(100)
+        assert not any(node_of(host).wal.snapshots.exports(0) for host in world.hosts)
+
+    _run_notes(scenario, nodes=nodes)
+
+
+@notes_test(nodes=1)
+async def test_the_steps_for_erasure_leave_no_removed_row_in_any_file(world):
+    (host,), secret = world.hosts, text(10, 1).encode()
+    await call(world, Notes.remove, 10, 1)
+    await snapshot(world)
+    world.retention = Retention(keep_entries=0)
+    await restart(world, Notes, host)
+    for _ in range(2):
+        await call(world, Notes.edit, 200, 1, 2)
+        await snapshot(world)
+    contents = [
+        *host.disk.platter.contents().values(),
+        *(each.read_bytes() for each in host.node.scratch.iterdir()),
+    ]
+    assert not [each for each in contents if secret in each]
+    assert await call(world, Notes.read, 11) == text(11, 1)
+
+
+# -- damage
+
+
+def damage(host, name, how):
+    if how == "lose":
+        host.disk.platter.lose(name)
+    else:
+        host.disk.platter.flip(name, 500)
+
+
+@pytest.mark.parametrize("how", ["flip", "lose"])
+@pytest.mark.parametrize("finder", ["start", "new code", "read", "backup", "background"])
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_file_that_the_state_and_all_snapshots_share_is_replaced(nodes, finder, how, tmp_path, monkeypatch):
+    monkeypatch.setattr(table_watch, "MIN_CHECK_PAUSE", 1 if finder == "background" else 3000)
+
+    async def scenario(world):
+        host = world.hosts[0]
+        assert node_of(host).replica(0).raft.state.log.first > 1, "the log would be another copy"
+        name, content = min(files(host, ".shared").items())
+        if finder in ("start", "new code"):
+            await host.stop()
+            damage(host, name, how)
+            world.machine = Wider if finder == "new code" else Notes
+            await host.start()
+            await wait_until_ready(host)
+            await restart(world, world.machine, *world.hosts[1:])
+        else:
+            damage(host, name, how)
+        if finder == "read":
+            damage_records(store_of(machine_of(host)), "flip")  # on a real disk, that is the same file
+            await call(world, Notes.edit, 0, ROWS, 1)
+        elif finder == "backup":
+            with pytest.raises(Exception, match="could not be exported"):
+                await take_snapshot(SimNodes(world), "h1:2", 0, linearizable=True, stall_timeout=30)
+        await asyncio.sleep(CHECK_SECONDS + 20 if finder == "background" else 30)
+        assert files(host, ".shared").get(name, content) == content
+        await assert_is_whole(world)
+        await back_up_to(SimNodes(world), tmp_path / "backup")
+        await host.crash()
+        await host.start()
+        await assert_is_whole(world)
+
+    _run_notes(scenario, nodes=nodes)
+
+
+@notes_test(nodes=1, non_members=1)
+async def test_second_copies_are_renewed_and_last_while_the_node_is_alone(world):
+    host, other = world.hosts
+    spares = files(host, ".spare")
+    assert sorted(spares.values()) == sorted(files(host, ".shared").values())
+    damage(host, min(spares), "flip")
+    await asyncio.sleep(CHECK_SECONDS + 20)
+    assert files(host, ".spare") == spares
+    await call(world, Notes.remove, 0, ROWS)
+    for _ in range(2):
+        await call(world, Notes.edit, 0, ROWS, 2)
+        await snapshot(world)
+    assert not spares.keys() & files(host, ".spare").keys()
+    await node_of(host).request(
+        0, lambda raft, now: raft.propose_membership([AddLearner(as_member(other))], now)
+    )
+    await other.bootstrap(world.membership)
+    await other.start()
+    for edition in (3, 4):
+        await call(world, Notes.edit, 0, 1, edition)
+        await snapshot(world)
+    assert not files(host, ".spare")
+
+
+# -- a disk that fills
+
+
+def warnings(host):
+    return [
+        each.sentence for each in node_of(host).report.conditions() if each.name is Notice.TABLES_NEED_SPACE
+    ]
+
+
+@pytest.mark.parametrize("short", ["leader", "followers", "one follower"])
+def test_growth_is_rejected_before_the_leaders_or_a_quorums_disk_fills(short, monkeypatch, tmp_path):
+    monkeypatch.setattr(table_space, "MIN_LIMIT", 1)
+
+    async def scenario(world):
+        leader, size = leader_of(world), deployer_of(leader_of(world)).table_space.size
+        followers = [host for host in world.hosts if host is not leader]
+        hosts = {"leader": [leader], "followers": followers, "one follower": followers[:1]}[short]
+        for host in hosts:
+            host.free_bytes = size
+        await asyncio.sleep(3)
+        assert "free some space" in warnings(hosts[0])[0]
+        if short == "one follower":
+            await call(world, Notes.edit, ROWS, 1, 1)
+            assert not warnings(leader)
+            return
+        await snapshot(world)
+        await followers[0].crash()
+        await followers[0].start()
+        await asyncio.sleep(3)
+        with pytest.raises(TableLimitExceeded, match=r"disks are nearly full.*Notes.notes") as rejected:
+            await call(world, Notes.edit, ROWS - 1, 2, 2)
+        assert rejected.value.part == "disk"
+        await assert_is_whole(world)
+        await call(world, Notes.edit, 0, ROWS, 2)
+        await call(world, Notes.remove, 0, 10)
+        await call(world, Notes.edit_later, ROWS + 5)
+        await back_up_to(SimNodes(world), tmp_path / "backup")
+        await asyncio.sleep(2)
+        assert await call(world, Notes.read, ROWS + 5), "a timer is never rejected"
+        for host in hosts:
+            host.free_bytes = 100 << 30
+        await asyncio.sleep(3)
+        await call(world, Notes.edit, ROWS, ROWS, 1)
+        await wait_for_equal_states(world)
+        assert not [text for host in world.hosts for text in warnings(host)]
+        applied = node_of(leader).applied(0)
+        await asyncio.sleep(20)
+        assert node_of(leader).applied(0) == applied
+
+    _run_notes(scenario)
+
+
+@notes_test(nodes=1)
+async def test_tables_may_grow_until_their_limit_which_rarely_changes(world):
+    (host,) = world.hosts
+    space, start, added = deployer_of(host).table_space, node_of(host).applied(0), 0
+    with patch.multiple(table_space, MIN_LIMIT=1, RESERVED_BYTES=0), pytest.raises(TableLimitExceeded):  # noqa: PT012
+        for added in range(1, 100):
+            host.free_bytes = 100_000 - space.size
+            await asyncio.sleep(2)
+            await call(world, Notes.edit, added * ROWS, 20, 1)
+    assert 23_000 < space.size <= 25_300
+    assert node_of(host).applied(0) - start < 3 * added + 10
