@@ -1,7 +1,6 @@
 """`Workspace`: the disposable copies of a state that a split makes, which may be larger than memory."""
 
 import shutil
-import tempfile
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +23,7 @@ from raftlog.machine.state_machine import StateMachine
 
 Pieces: TypeAlias = Collection[bytes | SharedFile]
 """A snapshot's stream. It has files only in a workspace with a preparation."""
+_folder_numbers = count()
 
 
 class Workspace:
@@ -50,7 +50,7 @@ class Workspace:
         self._numbers = count()
         self._failure = ""
         with _disk_failures():
-            self.folder = None if scratch is None else Path(tempfile.mkdtemp(prefix="split-", dir=scratch))
+            self.folder = None if scratch is None else _new_folder(scratch)
         if self.folder is not None:  # the task that should close the workspace may be cancelled
             weakref.finalize(self, _remove, self._copies, self.folder)
 
@@ -153,6 +153,14 @@ class _StreamFile(Collection[bytes]):
     def _add_to_index(self, piece: bytes) -> bytes:
         self._index.append((len(piece), xxh3_64_intdigest(piece)))
         return piece
+
+
+def _new_folder(parent: Path) -> Path:
+    """Create a folder whose name needs no entropy, which a simulation would reject."""
+    while True:
+        with suppress(FileExistsError):
+            (folder := parent / f"split-{next(_folder_numbers)}").mkdir(mode=0o700)
+            return folder
 
 
 @contextmanager

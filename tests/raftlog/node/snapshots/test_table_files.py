@@ -189,6 +189,7 @@ async def test_a_split_divides_all_rows_before_its_pause_and_then_only_the_chang
         while not any(split.finished_at for split in group_list(world).splits):
             await call(world, Notes.edit, edits, 1, 2)
             edits += 1
+            assert edits < ROWS, group_list(world).cancelled_splits
     assert while_sealed == [False] * 6
     async with client_of(world, "reader") as client:
         found = await client.call_many(Notes.read, [(id,) for id in range(ROWS)])
