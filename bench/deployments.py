@@ -5,7 +5,7 @@ import pathlib
 import runpy
 import statistics
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
 from datetime import datetime
 from functools import partial
@@ -126,10 +126,11 @@ class Subject:
             self._change_code()
         log: list[str] = []
         async with Client(self.nodes.addresses, deadline=PATIENCE) as client, Operator() as operator:
+            change = self._writer(client, entries)
 
             async def write(number: int) -> None:
                 await asyncio.sleep(_PAUSE)
-                await client.call(self._put, number * 7919 % entries, 1, number)
+                await change(number)
 
             await write(0)  # opens the session
             async with Writers(write, 1) as writers:
@@ -143,6 +144,10 @@ class Subject:
         longest = max(writers.answers, key=lambda answer: answer.waited)
         seconds, ended = longest.waited - _PAUSE, longest.at + time.time() - time.monotonic()
         return Wait(seconds, _timeline(log, ended - seconds, ended))
+
+    def _writer(self, client: Client, entries: int) -> Callable[[int], Awaitable[object]]:
+        """Return the function that makes the write with a number."""
+        return lambda number: client.call(self._put, number * 7919 % entries, 1, number)
 
     async def _restart_node(self, operator: Operator, address: str) -> list[str]:
         """Restart a node by the manual's steps, and return the log of its former process."""

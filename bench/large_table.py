@@ -1,11 +1,13 @@
-"""`python -m bench.large_table`: ten million rows on three nodes, through a failover, a catch-up and a deployment."""
+"""`python -m bench.large_table`: what routine operations cost on three nodes with a large table."""
 
 import asyncio
+import os
 import pathlib
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import ExitStack, suppress
 from statistics import median
+from typing import Final
 
 import click
 import msgspec
@@ -21,98 +23,232 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.deployments import PATIENCE, is_ready
+from bench.deployments import HERE, PATIENCE, is_ready
+from bench.processes import family_use
 from bench.tables import Store
 from bench.writers import Writers
 from raftlog import Client
 from raftlog.admin import Operator
+from raftlog.admin.members import Members
+from raftlog.admin.snapshots import take_snapshot
+from raftlog.admin.splits import split_machine
+from raftlog.core.ids import META_GROUP
 
-_PAGE = 20_000
-
-
-class Step(msgspec.Struct):
-    name: str
-    seconds: float = 0
-    peak_mib: float = 0
-    """The most memory of any node with its child processes."""
-    figures: dict[str, float] = {}
+_PAGE: Final = 20_000
+_ROW_BYTES: Final = 108
+_BATCH: Final = 500
+STEPS: Final = ("calls", "snapshot", "restart", "deployment", "field", "disk", "wipe", "split")
 
 
 class Result(msgspec.Struct):
-    steps: list[Step] = []
+    """Each figure by its name: that of this checkout, and that of the other, if there is one."""
+
+    figures: dict[str, list[float]] = {}
     verified_rows: int = 0
 
 
-async def measure(store: Store, entries: int, bar: ProgressBar) -> Result:
-    """Run all steps. Raises `ClickException` if a write is lost or doubled."""
-    result, nodes, watcher = Result(), store.nodes, asyncio.create_task(store.watch_memory())
+class Cluster(Store):
+    """Three nodes with a table. Each step returns its figures."""
 
-    @contextmanager
-    def step(name: str) -> Iterator[dict[str, float]]:
-        bar.begin(name)
-        result.steps.append(current := Step(name))
+    def __init__(
+        self, directory: pathlib.Path, checkout: pathlib.Path, container: str, *, is_cold: bool
+    ) -> None:
+        super().__init__(directory, container, 3, checkout)
+        self.entries = self.verified_rows = 0
+        self._directory = directory
+        self._is_cold = is_cold
+
+    async def calls(self) -> dict[str, float]:
+        return {
+            "a lone call, ms": median([await self.time_lone_calls(self.entries) for _ in range(5)]),
+            "a batched update, processor µs": await self.time_batches(self.entries),
+        }
+
+    async def snapshot(self) -> dict[str, float]:
+        address = await self._follower()
+        async with Operator() as operator:
+            await take_snapshot(operator, address, META_GROUP, stall_timeout=PATIENCE)
+            before = self._written(address)
+            await self._update(100)
+            await asyncio.sleep(0.5)
+            await take_snapshot(operator, address, META_GROUP, stall_timeout=PATIENCE)
+        return {"written by 100 updates and a snapshot, MB": (self._written(address) - before) / 1e6}
+
+    async def restart_after_updates(self) -> dict[str, float]:
+        await self._update(min(60_000, self.entries))
+        self.nodes.kill_node(address := await self._follower())
+        self._drop_cache()
         began = time.monotonic()
-        yield current.figures
-        current.seconds, current.peak_mib = time.monotonic() - began, store.pop_peak()
-        click.echo(msgspec.json.encode(current), err=True)  # a later step may fail
+        self.nodes.restart(address)
+        async with Operator() as operator, Client([address], follow=False, deadline=PATIENCE) as client:
+            await wait_for_status(operator, address, is_ready, PATIENCE)
+            await client.call(self.machine.pay, 0)
+            self.amounts[0] += 1
+        return {
+            "a restart after 60,000 updates, processor s": family_use(self.nodes.processes[address])[0],
+            "that restart, s": time.monotonic() - began,
+        }
 
-    for start, size in (0, entries // 10), (entries // 10, entries):
-        with step(f"fill to {size:,} rows") as figures:
-            await store.fill(size, start)
-            figures["lone call, ms"] = median([await store.time_lone_calls(size) for _ in range(5)])
-            figures["batched update, processor µs"] = await store.time_batches(size)
-    async with Client(nodes.addresses, deadline=PATIENCE) as client, Operator() as operator:
+    async def deployment(self) -> dict[str, float]:
+        return {"longest wait in a deployment, s": await self._deploy()}
 
-        async def write(_: int) -> None:
-            await client.call(store.machine.pay, number := store.rng.randrange(entries))
-            store.amounts[number] += 1
-            await asyncio.sleep(0.01)
+    async def field(self) -> dict[str, float]:
+        self.fields += f"    added_{self.entries}: int = 0\n"
+        return {"longest wait in a deployment that adds a field, s": await self._deploy()}
 
-        statuses = {address: await operator.status(address) for address in nodes.addresses}
-        leader = next(address for address, node in statuses.items() if node.groups[0].leader == node.node_id)
-        wiped = next(address for address in statuses if address != leader)
-        for name, address in ("kill and restart the leader", leader), ("wipe a node", wiped):
-            with step(name) as figures:
-                async with Writers(write, 2) as writers:
-                    await writers.first_answer_after(0)
-                    nodes.kill_node(address)
-                    await asyncio.to_thread(nodes.wipe if address == wiped else nodes.restart, address)
-                    await wait_for_status(operator, address, is_ready, PATIENCE)
-                figures["longest wait, s"] = writers.latencies(0)[-1]
-    with step("read all rows from the new node"):
-        async with Client([wiped], follow=False, deadline=PATIENCE) as client:
-            for first in range(0, entries, _PAGE):
-                expected = [
-                    store.amounts.get(number, 0) for number in range(first, min(first + _PAGE, entries))
-                ]
-                if await client.call(store.machine.amounts, first, _PAGE) != expected:
+    async def disk(self) -> dict[str, float]:
+        files = {status.st_ino: status.st_blocks * 512 for status in map(os.stat, self._files("n1"))}
+        return {"disk use, times the rows": sum(files.values()) / (self.entries * _ROW_BYTES)}
+
+    async def wipe(self) -> dict[str, float]:
+        """Replace a node, and read every row from the new one."""
+        began = time.monotonic()
+        await asyncio.to_thread(self.nodes.wipe, address := await self._follower())
+        async with Operator() as operator, Client([address], follow=False, deadline=PATIENCE) as client:
+            await wait_for_status(operator, address, is_ready, PATIENCE)
+            seconds = time.monotonic() - began
+            for first in range(0, self.entries, _PAGE):
+                numbers = range(first, min(first + _PAGE, self.entries))
+                if await client.call(self.machine.amounts, first, _PAGE) != [
+                    self.amounts[each] for each in numbers
+                ]:
                     raise click.ClickException(
                         f"the rows from {first} on differ from the acknowledged writes"
                     )
-                result.verified_rows += len(expected)
-    with step("deploy") as figures:
-        figures["longest wait, s"] = (await store.restart(entries, changes_code=True)).seconds
-    watcher.cancel()
+                self.verified_rows += len(numbers)
+        return {"replacing a node, s": seconds}
+
+    async def split(self) -> dict[str, float]:
+        async with Client(self.nodes.addresses, deadline=PATIENCE) as client, Operator() as operator:
+
+            async def write(_: int) -> None:
+                await client.call(self.machine.touch, f"row-{self.rng.randrange(self.entries):010}")
+                await asyncio.sleep(0.01)
+
+            async with Writers(write, 1) as writers:
+                members = Members(operator, self.nodes.addresses)
+                await split_machine(members, "rows", 2, timeout=PATIENCE, patience=PATIENCE)
+                await asyncio.sleep(1)
+        return {"longest wait in a split, s": writers.latencies(0)[-1]}
+
+    async def _deploy(self) -> float:
+        return (await self.restart(self.entries, changes_code=True)).seconds
+
+    def _writer(self, client: Client, entries: int) -> Callable[[int], Awaitable[object]]:
+        return lambda _: client.call(self.machine.touch, f"row-{self.rng.randrange(entries):010}")
+
+    async def _restart_node(self, operator: Operator, address: str) -> list[str]:
+        self._drop_cache()
+        return await super()._restart_node(operator, address)
+
+    async def load(self, rate: int) -> None:
+        """Change so many rows a second, until cancelled."""
+        async with Client(self.nodes.addresses, deadline=PATIENCE) as client:
+            while rate:
+                keys = [(f"row-{self.rng.randrange(self.entries):010}",) for _ in range(max(1, rate // 20))]
+                await asyncio.gather(client.call_many(self.machine.touch, keys), asyncio.sleep(0.05))
+
+    async def _update(self, count: int) -> None:
+        async with Client(self.nodes.addresses, deadline=PATIENCE) as client:
+            for first in range(0, count, _BATCH):
+                numbers = self.rng.choices(range(self.entries), k=min(_BATCH, count - first))
+                await client.call_many(self.machine.pay, [(number,) for number in numbers])
+                self.amounts.update(numbers)
+
+    async def _follower(self) -> str:
+        async with Operator() as operator:
+            statuses = {address: await operator.status(address) for address in self.nodes.addresses}
+        return next(address for address, node in statuses.items() if node.groups[0].leader != node.node_id)
+
+    def _written(self, address: str) -> int:
+        counters = pathlib.Path(f"/proc/{self.nodes.processes[address]}/io").read_text()
+        return int(counters.partition("wchar:")[2].split()[0])
+
+    def _files(self, node: str) -> list[pathlib.Path]:
+        return [path for path in self._directory.glob(f"{node}/**/*") if path.is_file()]
+
+    def _drop_cache(self) -> None:
+        """Let the operating system forget the nodes' files, apart from pages that are not on disk yet."""
+        for path in self._files("n*") if self._is_cold else ():
+            with suppress(OSError), path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+async def measure(
+    clusters: Sequence[Cluster], entries: int, steps: Sequence[str], rate: int, bar: ProgressBar
+) -> Result:
+    """Take each step on one cluster directly after the other. Raises `ClickException` if a write is lost or doubled."""
+    result, watchers = Result(), [asyncio.create_task(cluster.watch_memory()) for cluster in clusters]
+    bar.begin("filling", len(steps) + 1)
+    for cluster in clusters:
+        await cluster.fill(entries)
+        cluster.entries = entries
+    for step in steps:
+        bar.advance(step)
+        for cluster in clusters:
+            load = asyncio.create_task(cluster.load(rate if step in ("deployment", "field", "split") else 0))
+            figures = await getattr(cluster, "restart_after_updates" if step == "restart" else step)()
+            load.cancel()
+            click.echo(msgspec.json.encode(figures), err=True)  # a later step may fail
+            for name, value in figures.items():
+                result.figures.setdefault(name, []).append(value)
+    for watcher in watchers:
+        watcher.cancel()
+    result.figures["a node's peak memory, MiB"] = [cluster.pop_peak() for cluster in clusters]
+    result.verified_rows = clusters[0].verified_rows
     return result
 
 
 @command()
-@click.option("--entries", type=click.IntRange(10), default=10_000_000, show_default=True)
+@click.option("--entries", type=click.IntRange(10), default=1_000_000, show_default=True)
+@click.option(
+    "--against",
+    type=click.Path(exists=True, file_okay=False, path_type=pathlib.Path),
+    help="Run the same on the nodes of this checkout, and show ratios.",
+)
+@click.option("--only", type=click.Choice(STEPS), multiple=True, help="Take only these steps.")
+@click.option("--dict", "is_dict", is_flag=True, help="Keep the rows in a dict. The step wipe needs a table.")
+@click.option(
+    "--cold", "is_cold", is_flag=True, help="Drop the nodes' files from the cache before each restart."
+)
+@click.option(
+    "--rate", type=click.IntRange(0), default=0, help="Further writes a second in deployments and the split."
+)
 @directory_option
 @json_option
-def main(*, entries: int, place: pathlib.Path | None, wants_json: bool) -> None:
-    """Fill a Table on three nodes, kill the leader, wipe a node, verify every row, and deploy a changed class.
+def main(
+    *,
+    entries: int,
+    against: pathlib.Path | None,
+    only: tuple[str, ...],
+    is_dict: bool,
+    is_cold: bool,
+    rate: int,
+    place: pathlib.Path | None,
+    wants_json: bool,
+) -> None:
+    """Fill a Table on three nodes, and measure calls, a snapshot, a restart, deployments, a new node and a split.
 
-    Ten million entries need about 30 GB of disk.
+    Ten million entries need about 15 GB of disk.
     """
-    with ProgressBar() as bar, scratch_directory(place) as directory:
-        store = Store(directory, "Table", 3)
-        with store.nodes:
-            result = uvloop.run(measure(store, entries, bar))
-    shown = table(f"{result.verified_rows:,} rows are verified", [""], ["seconds", "peak MiB", ""])
-    for step in result.steps:
-        figures = "; ".join(f"{name}: {value:.2f}" for name, value in step.figures.items())
-        shown.add_row(step.name, f"{step.seconds:.0f}", f"{step.peak_mib:.0f}", figures)
+    checkouts, steps = [HERE, *filter(None, [against])], [step for step in STEPS if step in (only or STEPS)]
+    with ProgressBar() as bar, ExitStack() as stack:
+        clusters = [
+            Cluster(
+                stack.enter_context(scratch_directory(place)),
+                each,
+                "dict" if is_dict else "Table",
+                is_cold=is_cold,
+            )
+            for each in checkouts
+        ]
+        for cluster in clusters:
+            stack.enter_context(cluster.nodes)
+        result = uvloop.run(measure(clusters, entries, steps, rate, bar))
+    shown = table(f"{entries:,} rows", [""], ["here", "there", "ratio"] if against else ["here"])
+    for name, values in result.figures.items():
+        ratio = [values[0] / values[1]] if against else []
+        shown.add_row(name, *(f"{value:,.2f}" for value in (*values, *ratio)))
     print_result(result, [shown], wants_json=wants_json)
 
 

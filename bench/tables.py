@@ -8,7 +8,6 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
-from functools import partial
 
 import click
 import msgspec
@@ -36,8 +35,9 @@ _MODULE = """
 from dataclasses import dataclass
 from hashlib import blake2b
 from itertools import islice
+from typing import Annotated
 
-from raftlog import Machine, Table, command, query
+from raftlog import ByKey, Machine, Table, command, query
 
 @dataclass
 class Row:
@@ -45,9 +45,10 @@ class Row:
     note: str
     amount: int
     paid: bool = False
+{fields}
 
 class Rows(Machine):
-    rows: {container}[str, Row]
+    rows: Annotated[{container}[str, Row], ByKey]
 
     def __init__(self) -> None:
         self.rows = {{}}
@@ -63,6 +64,10 @@ class Rows(Machine):
         row = self.rows[f"row-{{number:010}}"]
         row.paid, row.amount = True, row.amount + 1
         return row.amount
+
+    @command(shard_by="key")
+    def touch(self, key: str) -> None:
+        self.rows[key].owner = self.rows[key].owner.swapcase()
 
     @query
     def amounts(self, first: int, count: int) -> list[int]:
@@ -83,11 +88,20 @@ class Figure(msgspec.Struct, frozen=True):
 class Store(Subject):
     """Nodes that keep their rows in a `container`. Each update is checked against the expected amount."""
 
-    flags: Sequence[str] = ("--keep-entries", "0")
+    flags: Sequence[str] = ("--keep-entries", "1")
     """A few entries write all rows here. With the default, a new node would replay them instead of a snapshot."""
 
-    def __init__(self, directory: pathlib.Path, container: str, count: int) -> None:
-        super().__init__(directory, HERE, partial(_MODULE.format, container=container), count)
+    def __init__(
+        self, directory: pathlib.Path, container: str, count: int, checkout: pathlib.Path = HERE
+    ) -> None:
+        self.fields = ""
+        """Further fields of a row, from the next change of the code on."""
+        super().__init__(
+            directory,
+            checkout,
+            lambda limit: _MODULE.format(container=container, fields=self.fields, limit=limit),
+            count,
+        )
         self.amounts = Counter[int]()
         self.rng = random.Random(1)
         self._peak = 0

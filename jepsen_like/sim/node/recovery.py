@@ -691,6 +691,9 @@ def _leftovers(world: World, host: Host) -> Iterator[str]:
         if has_ended(stored.manifest.group):
             yield f"{host.name} keeps {stored.manifest.name} of group {stored.manifest.group}"
     parts = {name for stored in snapshots for name in stored.manifest.part_names}
+    if host.node is not None:  # an export stays for a minute after its last read
+        exports = (each for group in host.node.groups() for each in host.node.wal.snapshots.exports(group))
+        parts.update(name for export in exports for name in export.part_names)
     is_settled = not (host.integrity.damaged or (host.node is not None and host.node.is_taking_snapshot))
     for name in sorted(platter.names):
         if (group := parse_group(name)) is not None and has_ended(group):

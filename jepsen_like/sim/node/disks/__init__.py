@@ -4,5 +4,5 @@
 - `integrity`: checks that a disk keeps everything reported as durable.
 - `snapshot_states`: compares snapshots across nodes and with the log.
 - `damage`: corrupts log sectors and snapshot files.
-- `table_files`: makes small tables use their scratch files, and damages those files.
+- `table_files`: makes small tables use files, and damages those files.
 """
