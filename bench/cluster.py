@@ -67,6 +67,9 @@ class RaftlogNodes(ProcessGroup):
         """Return what a node's latest process has logged."""
         return (self._directory / f"{self._names[address]}.stderr").read_text().splitlines()
 
+    def pid_of(self, address: str) -> int:
+        return self._nodes[address].pid
+
     def stop_node(self, address: str) -> None:
         """Stop a node with SIGTERM, and wait until it has exited."""
         self._nodes[address].terminate()

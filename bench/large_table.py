@@ -85,7 +85,7 @@ class Cluster(Store):
             await client.call(self.machine.pay, 0)
             self.amounts[0] += 1
         return {
-            "a restart after 60,000 updates, processor s": family_use(self.nodes.processes[address])[0],
+            "a restart after 60,000 updates, processor s": family_use(self.nodes.pid_of(address))[0],
             "that restart, s": time.monotonic() - began,
         }
 
@@ -161,7 +161,7 @@ class Cluster(Store):
         return next(address for address, node in statuses.items() if node.groups[0].leader != node.node_id)
 
     def _written(self, address: str) -> int:
-        counters = pathlib.Path(f"/proc/{self.nodes.processes[address]}/io").read_text()
+        counters = pathlib.Path(f"/proc/{self.nodes.pid_of(address)}/io").read_text()
         return int(counters.partition("wchar:")[2].split()[0])
 
     def _files(self, node: str) -> list[pathlib.Path]:

@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from xxhash import xxh3_64
+from xxhash import xxh3_64, xxh3_64_intdigest
 
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
@@ -121,16 +121,13 @@ class RecordFile:
 
     def share(self) -> SharedFile:
         """Seal the file, and return it for a snapshot. The first call reads, verifies and syncs the whole file."""
-        content = self._seal()
+        self._seal()
         if self._checksum is None:
-            found, checksum = xxh3_64(), hashlib.sha256()
-            for piece in content.pieces():
-                found.update(piece)
-                checksum.update(piece)
-            if found.intdigest() != self._written.intdigest():
+            content = self.read(0, self.size)  # at once: a busy node returns the GIL only after milliseconds
+            if xxh3_64_intdigest(content) != self._written.intdigest():
                 raise OSError("it is damaged")
             self.sync()
-            self._checksum = checksum.digest()
+            self._checksum = hashlib.sha256(content).digest()
         return self._seal()
 
     def _seal(self) -> SharedFile:

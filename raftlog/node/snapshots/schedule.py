@@ -71,6 +71,8 @@ _PINNED_INTERVAL: Micros = 60_000_000
 SnapshotMaker: TypeAlias = Callable[[], Coroutine[object, object, Manifest]]
 _CAPTURE_COOLDOWN_FACTOR = 10
 """After a snapshot by capture, the next snapshot waits for this multiple of the time that the capture took."""
+_SHARED_COOLDOWN_FACTOR = 2
+"""The same for a snapshot that only links the files of tables, and mostly waits for the disk."""
 _STATE_SHARE = 4
 """A state that is rewritten in full waits until the new entries amount to its size divided by this number.
 
@@ -665,7 +667,8 @@ class SnapshotSchedule:
                 return
             if self._machine is None or traits_of(type(self._applier.machine)).has_costly_snapshots:
                 duration = self._context.clock.monotonic() - started_at
-                self._cooldown_until = started_at + _CAPTURE_COOLDOWN_FACTOR * duration
+                factor = _SHARED_COOLDOWN_FACTOR if manifest.shared and self.shares_rows else _CAPTURE_COOLDOWN_FACTOR
+                self._cooldown_until = started_at + factor * duration
             last_entry = manifest.meta.last
             if self._aborted or last_entry.index > self._raft.state.applied:
                 # The state is being replaced. Only a wrong state leaves evidence for the operator.
