@@ -37,7 +37,7 @@ from raftlog.core.ids import META_GROUP
 _PAGE: Final = 20_000
 _ROW_BYTES: Final = 108
 _BATCH: Final = 500
-STEPS: Final = ("calls", "snapshot", "restart", "deployment", "field", "disk", "wipe", "split")
+STEPS: Final = ("calls", "snapshot", "restart", "disk", "deployment", "field", "wipe", "split")
 
 
 class Result(msgspec.Struct):

@@ -315,6 +315,7 @@ class LogResponse(msgspec.Struct, frozen=True, kw_only=True):
     epoch: int = 0
     first_snapshot: bytes = b""
     switched_at: Index = 0
+    exports_first_snapshot: bool = False
 
 
 class SourceFile(msgspec.Struct, frozen=True):

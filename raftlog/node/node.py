@@ -281,7 +281,13 @@ class Node:
         self.machines.open_known()
         # The node-wide components, which need the replica of group 0 to exist.
         self._heartbeats = HeartbeatCoalescer(self, self._replicas, self.settings)
-        self.snapshot_source = SnapshotSource(wal.snapshots, self.newest_snapshot, self.events, clock)
+        self.snapshot_source = SnapshotSource(
+            wal.snapshots,
+            self.newest_snapshot,
+            self.events,
+            clock,
+            lambda manifest, number: self._replicas[manifest.group].state.check_file(manifest, number),
+        )
         self._split_follower = SplitFollower(self, self.machines, self._replicas, free_bytes, self._announce)
         self.placer = Placer(
             self,

@@ -42,8 +42,12 @@ class TableSpace:
 
     @property
     def needed_bytes(self) -> int:
-        """The free space that the present rows need: for the next snapshots, a backup's export and any second copy."""
-        return int(self.size * (self._bytes_per_row_byte - 1))
+        """The space that the present rows need for their files, an export and any second copy, less what they use."""
+        if not (size := self.size):
+            return 0
+        stored = self._context.wal.snapshots.size_of(self._replica.group)
+        used = max(size, stored) + self._replica.snapshot_schedule.exported_bytes
+        return int(size * self._bytes_per_row_byte) - used
 
     @property
     def _bytes_per_row_byte(self) -> float:
@@ -73,7 +77,7 @@ class TableSpace:
         if self.own_limit and self.size > self.own_limit * 9 // 10:
             self._shortage = (
                 f"its disk has {format_size(free)} free, and snapshots and backups of its tables need "
-                f"{format_size(needed)}"
+                f"{format_size(max(0, needed))} more"
             )
 
     def lead(self, reports: Mapping[NodeId, CodeReport], now: Micros) -> None:

@@ -132,6 +132,7 @@ class ReadLogReply(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     FIRST_SNAPSHOT_FIELD_NUMBER: _builtins.int
     SWITCHED_AT_FIELD_NUMBER: _builtins.int
+    EXPORTS_FIRST_SNAPSHOT_FIELD_NUMBER: _builtins.int
     entries: _builtins.bytes
     """MessagePack: array of entries from the requested index; empty: the node lacks that entry"""
     first: _builtins.int
@@ -161,6 +162,8 @@ class ReadLogReply(_message.Message):
     """for index 1 of a shard that a split created: its first manifest, if the node has it"""
     switched_at: _builtins.int
     """the index of the switch to the user's code that is in force; 0: the log names none"""
+    exports_first_snapshot: _builtins.bool
+    """the node has that snapshot, and will give its manifest once it has exported the rows"""
     @_builtins.property
     def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """the last known nodes of a placed group that was removed"""
@@ -185,10 +188,11 @@ class ReadLogReply(_message.Message):
         epoch: _builtins.int = ...,
         first_snapshot: _builtins.bytes = ...,
         switched_at: _builtins.int = ...,
+        exports_first_snapshot: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "first", b"first", "first_snapshot", b"first_snapshot", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped", "switched_at", b"switched_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "birth", b"birth", "code", b"code", "command_version", b"command_version", "current_at", b"current_at", "digest", b"digest", "ended_at", b"ended_at", "entries", b"entries", "epoch", b"epoch", "exports_first_snapshot", b"exports_first_snapshot", "first", b"first", "first_snapshot", b"first_snapshot", "holders", b"holders", "leads", b"leads", "lineage", b"lineage", "name", b"name", "skipped", b"skipped", "switched_at", b"switched_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -75,6 +75,7 @@ from raftlog.util.event_loop import future_of_callback
 
 MAX_CHANGES = 64
 """Max membership changes in one request. All of them go into a single log entry."""
+_OFFER_TIME = 10_000_000
 _MAX_NAME_LENGTH = 256
 """Max characters of a member's name or address, or of a `module:Class` spec."""
 
@@ -399,6 +400,8 @@ class OperatorService:
         _check_replay(node, group, accepts_export=accepts_export)
         progress = node.snapshot_soon(group, covers, is_copied=(is_copied := accepts_export and not stays))
         newest = node.snapshot_to_copy(group) if is_copied else node.newest_or_export(group)
+        if is_copied and newest is not None and newest.meta.last.index >= covers:
+            node.replica(group).snapshot_schedule.offered_at = node.clock.monotonic()
         if progress.writing:
             _check_disk(node, group)
         if not accepts_export and newest is not None and newest.meta.last.index >= covers:
@@ -461,7 +464,10 @@ class OperatorService:
                 "most",
             )
         if isinstance(request, ManifestWanted) and (newest := node.newest_or_export(group)) is not None:
-            await wait_for_copy(node, node.snapshot_to_copy(group) or newest)
+            # Under load, a newer snapshot may have followed the one whose export the caller has waited for.
+            offered_at = node.replica(group).snapshot_schedule.offered_at
+            is_offered = offered_at is not None and node.clock.monotonic() < offered_at + _OFFER_TIME
+            await wait_for_copy(node, (node.snapshot_to_copy(group) if is_offered else None) or newest)
         content = await _read_export(node, group, request) or await self._read_piece(request)
         if content is None:
             raise CallRefused(Code.NOT_FOUND, "that snapshot is not here, or no longer")

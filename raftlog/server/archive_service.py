@@ -38,8 +38,9 @@ from raftlog.transport.client.consistency import Level
 from raftlog.upgrade.source_store import StoredClass, find_stored_code, read_stored_sources
 from raftlog.util.event_loop import future_of_callback
 
-_EXPORT_POLLS = 40
+_EXPORT_POLLS = 8
 _EXPORT_POLL_SECONDS = 0.05
+"""A call waits for an export for less time than any client waits for the response."""
 _MAX_ENTRIES = 256
 """Max entries per response. Decoding this many blocks the event loop for about a millisecond."""
 _MAX_BYTES = 1 << 20
@@ -81,8 +82,8 @@ class ArchiveService:
         is_current = is_linearizable and not await future_of_callback(
             partial(node.read, group, Level.LINEARIZABLE)
         )
-        if (first_snapshot := node.wal.first_snapshot(group) if request.first == 1 else None) is not None:
-            first_snapshot = await wait_for_copy(node, first_snapshot)
+        born_with = node.wal.first_snapshot(group) if request.first == 1 else None
+        first_snapshot = None if born_with is None else await _poll_for_copy(node, born_with)
         self._check_open(replica)
         # A node that has become a standby meanwhile ends the read without having applied the entries.
         is_current = is_current and replica.state.may.end_reads
@@ -104,6 +105,9 @@ class ArchiveService:
             current_at=asked_at if is_current else 0,
             birth=b"" if birth is None else encode_membership(birth),
             leads=replica.raft.leads,
+            exports_first_snapshot=bool(
+                born_with and not first_snapshot and not replica.snapshot_schedule.export_trouble
+            ),
             first_snapshot=b"" if first_snapshot is None else encode_manifest(first_snapshot),
             switched_at=deployment.since if deployment is not None and deployment.code.id else 0,
         )
@@ -295,12 +299,16 @@ async def _read_entries(node: Node, group: GroupId, first: Index, applied: Index
 
 async def wait_for_copy(node: Node, snapshot: Manifest) -> Manifest:
     """Return what backups and archives get of a snapshot. Raises CallRefused if its export needs more time."""
+    if (copy := await _poll_for_copy(node, snapshot)) is not None:
+        return copy
+    trouble = node.replica(snapshot.group).snapshot_schedule.export_trouble
+    raise CallRefused(Code.UNAVAILABLE, trouble or f"{STILL_EXPORTING} of {snapshot}: try again")
+
+
+async def _poll_for_copy(node: Node, snapshot: Manifest) -> Manifest | None:
     schedule = node.replica(snapshot.group).snapshot_schedule
-    failures = schedule.progress.failures
     for _ in range(_EXPORT_POLLS):
-        if schedule.progress.failures > failures:
-            raise CallRefused(Code.UNAVAILABLE, schedule.progress.trouble)
-        if (copy := schedule.request_copy(snapshot)) is not None:
+        if (copy := schedule.request_copy(snapshot)) is not None or schedule.export_trouble:
             return copy
         await asyncio.sleep(_EXPORT_POLL_SECONDS)
-    raise CallRefused(Code.UNAVAILABLE, f"{STILL_EXPORTING} of {snapshot}: try again")
+    return None

@@ -12,7 +12,7 @@ import msgspec
 from raftlog.core.deployment import Code, Switch, record_in
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.saving.stream_format import StreamReader
-from raftlog.node.replay.file_readers import read_entries, read_snapshot
+from raftlog.node.replay.file_readers import read_entries, read_stream
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 
@@ -37,7 +37,7 @@ def last_era(
     codes: dict[Index, Code] = {}
     has_predecessor: set[Index] = set()
     for snapshot in snapshots:
-        if (deployment := StreamReader(read_snapshot(directory, snapshot)).head().deployment) is not None:
+        if (deployment := StreamReader(read_stream(directory, snapshot)).head().deployment) is not None:
             codes[deployment.since] = deployment.code
             if deployment.number > 1:
                 has_predecessor.add(deployment.since)

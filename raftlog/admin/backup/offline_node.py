@@ -18,7 +18,8 @@ from raftlog.storage.segments.group_index import GroupLog
 from raftlog.storage.segments.records import GroupCheckpoint
 from raftlog.storage.segments.segment import segment_sequences
 from raftlog.storage.snapshots import Manifest, Snapshots
-from raftlog.storage.snapshots.manifest import is_manifest
+from raftlog.storage.snapshots.manifest import decode_manifest, is_manifest
+from raftlog.storage.snapshots.spares import Spares
 from raftlog.storage.snapshots.store import SnapshotDamaged, read_manifest
 from raftlog.storage.wal.recovery import BatchReader, examine, examine_after
 from raftlog.storage.wal.repair import readable_links
@@ -139,16 +140,19 @@ async def read_offline_node(disk: Disk) -> OfflineNode:
     listed, skipped = await load_group_list(disk), await load_all_skipped(disk)
     groups = await _read_logs(disk, identity, listed, damage)
     snapshots = Snapshots(disk, identity.cluster, entropy=lambda: 1, part_size=1)
+    spares = Spares(disk, names)
     for name in filter(is_manifest, names):
         try:
             snapshots.add(await read_manifest(disk, identity.cluster, name))
         except LogDamaged as error:
             damage.append(str(error.damage))
+            if error.damage.file in spares:  # its parts are verified below
+                snapshots.add(decode_manifest(await disk.read(name, 0, await disk.size(name)), name))
     results = ResultLog(getattr(disk, "journal", None), identity)
     await results.load()
     offline_groups = []
     for log in groups:
-        snapshot = await _newest_intact_snapshot(snapshots, log.group, damage)
+        snapshot = await _newest_intact_snapshot(snapshots, spares, log.group, damage)
         if snapshot is not None and _is_rejected_first_state(listed.find(log.group), snapshot):
             snapshot = None
         records = None if log.fenced else results.records_of(log.group)
@@ -182,13 +186,19 @@ def _is_rejected_first_state(listed: ListedGroup | None, snapshot: Manifest) -> 
     return is_first and (snapshot.meta.last, snapshot.digest) != (birth.seal, birth.digest)
 
 
-async def _newest_intact_snapshot(snapshots: Snapshots, group: GroupId, damage: list[str]) -> Manifest | None:
+async def _newest_intact_snapshot(
+    snapshots: Snapshots, spares: Spares, group: GroupId, damage: list[str]
+) -> Manifest | None:
     for manifest in reversed(snapshots.all(group)):
-        try:
-            await snapshots.verify(manifest)
+        for number in range(1, len(manifest.parts) + 1):
+            try:
+                await snapshots.check(manifest, number)
+            except SnapshotDamaged as error:
+                damage.append(str(error.damage))
+                if not await spares.is_intact(error.damage.file):
+                    break
+        else:
             return manifest
-        except SnapshotDamaged as error:
-            damage.append(str(error.damage))
     return None
 
 

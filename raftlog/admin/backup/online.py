@@ -14,7 +14,7 @@ from typing import Protocol
 import msgspec
 
 from raftlog import __version__
-from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
+from raftlog.admin import Forbidden, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
 from raftlog.admin.backup.checkpoints import (
     CheckpointLate,
     CheckpointLost,
@@ -28,6 +28,7 @@ from raftlog.admin.backup.writer import BackupWriter
 from raftlog.admin.codec import ListedMachine
 from raftlog.admin.group_view import group_views
 from raftlog.admin.snapshots import (
+    STILL_EXPORTING,
     BadResponse,
     NoSnapshot,
     SnapshotReader,
@@ -447,6 +448,10 @@ class _GroupCopy:
 
     async def _newest_manifest(self, address: str, status: StatusReply, replica: GroupStatus) -> Manifest:
         """Return a node's newest snapshot, which the node first takes if the options require that."""
+
+        def report(reply: SnapshotProgress) -> None:
+            self._report(status.name, fetching=False, done=reply.written)
+
         min_index: Index = 0
         if self._cluster.placed(self._group) is not None:
             # Since this status, the replica may have been deleted and created again.
@@ -461,10 +466,29 @@ class _GroupCopy:
                 linearizable=linearizable,
                 covers=replica.applied if _old_fault(status) and not linearizable else 0,
                 stall_timeout=self._options.stall_timeout,
-                on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
+                on_progress=report,
             )
             min_index = max(min_index, snapshot.index)
-        return await fetch_manifest(self._operator, address, self._cluster.id, self._group, min_index)
+        fetch = partial(fetch_manifest, self._operator, address, self._cluster.id, self._group)
+        try:
+            manifest = await fetch(min_index)
+        except (Refused, Unreachable) as refusal:
+            if STILL_EXPORTING not in str(refusal):
+                raise
+        else:
+            # The node may offer the export of an older snapshot, which another caller has just asked for.
+            if self._takes_snapshot or linearizable or manifest.meta.last.index >= replica.snapshot:
+                return manifest
+        min_index = max(min_index, replica.snapshot, 1)
+        await take_snapshot(
+            self._operator,
+            address,
+            self._group,
+            covers=min_index,
+            stall_timeout=self._options.stall_timeout,
+            on_progress=report,
+        )
+        return await fetch(min_index)
 
     async def _copy_parts(self, address: str, node: str, manifest: Manifest) -> None:
         def report(done: int) -> None:

@@ -23,6 +23,7 @@ from raftlog.core.membership import MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.live_rows import without_table_files
 from raftlog.machine.division import NotDivisible
 from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.state_machine import StateMachine
@@ -123,9 +124,9 @@ async def _write_group(writer: BackupWriter, state: _State, listed: GroupList, t
             )
         fit_to_list(applier, listed, time)
         view = applier.capture()
-        head, pieces = view.head, applier.write_shared(view)
+        head, pieces = view.head, without_table_files(applier.write_shared(view))
     else:
-        head, pieces = applier.head, iter(applier.pieces())
+        head, pieces = applier.head, without_table_files(applier.pieces())
     if has_lost_keys(listed, head.group, head.seal):
         raise NotArchived(
             f"the archive has only a part of the split of {listed.name_of(head.group)}: run an archiver, or "

@@ -7,6 +7,7 @@ import msgspec
 
 from raftlog.admin.snapshots import (
     STILL_EXPORTING,
+    NoSnapshot,
     fetch_manifest,
     fetch_parts,
     read_head,
@@ -261,9 +262,10 @@ class SnapshotArchiver:
         request = LogRequest(cluster, group, first=1, linearizable=False)
         for address in context.sources(group):
             try:
-                if not (
-                    encoded := (await context.nodes.read_log(address, request, _READ_SECONDS)).first_snapshot
-                ):
+                answer = await context.nodes.read_log(address, request, _READ_SECONDS)
+                if answer.exports_first_snapshot:
+                    raise NoSnapshot(f"{address} has the first snapshot, but {STILL_EXPORTING}")
+                if not (encoded := answer.first_snapshot):
                     continue
                 manifest = verify_manifest(encoded, address, cluster, group, entries.birth)
                 file = SnapshotFile(entries.birth, manifest.meta.log_time, manifest.meta.log_time)

@@ -12,6 +12,7 @@ from raftlog.storage.segments.format import segment_name
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.segments.records import decode_entry
 from raftlog.storage.snapshots import Manifest
+from raftlog.storage.snapshots.spares import spare_of
 
 _SPAN = 4 << 20
 """Bytes of a segment that are read at a time."""
@@ -22,14 +23,21 @@ class UnusableFile(Exception):
 
 
 def read_snapshot(directory: Path, manifest: Manifest) -> Iterator[bytes | SharedFile]:
-    """Yield a snapshot's shared files unread, then the content of its own parts.
+    """Yield a snapshot's shared files, then the content of its own parts. A file is read only if it has a second copy.
 
     Raises:
         UnusableFile: a part does not match its checksum.
     """
     for name, part in manifest.files:
         if isinstance(part.checksum, bytes):
-            yield SharedFile(directory / name, part.length, part.checksum)
+            spare, path = directory / spare_of(name), directory / name
+            is_replaced = spare.exists() and not (path.exists() and part.matches(path.read_bytes()))
+            yield SharedFile(spare if is_replaced else path, part.length, part.checksum)
+    yield from read_stream(directory, manifest)
+
+
+def read_stream(directory: Path, manifest: Manifest) -> Iterator[bytes]:
+    """Yield the content of a snapshot's own parts, which is enough to read its head. Raises UnusableFile."""
     for name, part in zip(manifest.own_names, manifest.own, strict=True):
         content = (directory / name).read_bytes()
         if not part.matches(content):

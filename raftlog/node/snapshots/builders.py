@@ -41,6 +41,7 @@ from raftlog.node.replay import (
 from raftlog.storage import CompactedLog, DiskError, LogDamaged, Wal
 from raftlog.storage.snapshots import Manifest, SnapshotId, Snapshots
 from raftlog.util.text import describe_error
+from raftlog.util.units import format_size
 
 RESTORE_CHECK = "snapshot_restore"
 MAX_VERIFIED_BYTES = 16 << 20
@@ -72,6 +73,10 @@ class ReplayOutOfResources(SnapshotNotTaken):
 
     A capture would need as much memory, and could kill the node.
     """
+
+
+class ExportFailed(SnapshotNotTaken):
+    """The live rows of a snapshot's tables could not be read or written."""
 
 
 class StateTooLarge(SnapshotNotTaken):
@@ -242,8 +247,12 @@ async def export_live_rows(
     """Write an export of a snapshot that has only the live rows of its tables, in place of their files.
 
     Raises:
-        SnapshotNotTaken: reading or writing failed.
+        ExportFailed: reading or writing failed, or would fill the disk.
     """
+    if (free := context.free_bytes()) is not None and free < source.size // 2:  # at least that much is live
+        raise ExportFailed(
+            f"an export of the tables needs up to {format_size(source.size)} of free disk space"
+        )
     snapshots, id = context.wal.snapshots, context.wal.snapshots.new_id()
     writer = snapshots.begin(source.group, source.meta, id)
     try:
@@ -257,7 +266,7 @@ async def export_live_rows(
         raise
     except (DiskError, LogDamaged, LocalFailure, ValueError) as problem:
         await _remove_attempt(snapshots, id)
-        raise SnapshotNotTaken(f"the rows of a snapshot could not be exported: {problem}") from problem
+        raise ExportFailed(f"the rows of a snapshot could not be exported: {problem}") from problem
     return manifest
 
 

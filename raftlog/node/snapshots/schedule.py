@@ -32,6 +32,7 @@ from raftlog.node.context import GroupContext
 from raftlog.node.replay import MachineSpec, spec_of
 from raftlog.node.snapshots.builders import (
     RESTORE_CHECK,
+    ExportFailed,
     ReplayDiverged,
     ReplayOutOfResources,
     ReplayOvertaken,
@@ -190,6 +191,12 @@ class SnapshotSchedule:
         self._previous_start: Index = 0
         """The last snapshot but one, not counting the early ones, which must not shorten the log."""
         self._to_export: dict[SnapshotId, Manifest] = {}
+        self._export_not_before: Micros = now
+        self.export_trouble = ""
+        """Why the last export of live rows has failed, until the next one begins."""
+        self._is_exporting_rows = False
+        self.offered_at: Micros | None = None
+        """When a caller was last told that an export is ready for it."""
         self.on_unreadable: Callable[[], None] = lambda: None
         """Called if the files of a snapshot may be damaged."""
         self.problem: str | None = None
@@ -345,24 +352,32 @@ class SnapshotSchedule:
             self._context.wal.snapshots.record_sent(copy or manifest, self._context.clock.monotonic())
         return copy
 
-    def begin_copy(self) -> Coroutine[object, object, object] | None:
+    @property
+    def exported_bytes(self) -> int:
+        """The bytes of the export of live rows that is being written."""
+        return self._written if self._is_exporting_rows else 0
+
+    def begin_copy(self, now: Micros) -> Coroutine[object, object, object] | None:
         """Start an export that `request_copy` has asked for. Return None if none is due."""
-        while self._to_export and not self._busy:
+        while self._to_export and not self._busy and now >= self._export_not_before:
             source = self._to_export.pop(next(iter(self._to_export)))
             if self.copy_of(source) is None and self._context.wal.snapshots.find(source.id) is not None:
-                self._busy, self._written = True, 0
+                self._busy, self._written, self.export_trouble = True, 0, ""
                 self._idle.clear()
                 return self._make(partial(self._export_live_rows, source), is_export=True)
         return None
 
     async def _export_live_rows(self, source: Manifest) -> Manifest:
+        self._is_exporting_rows = True
         try:
             export = await export_live_rows(self._context, source, self._count_bytes)
-        except SnapshotNotTaken as reason:
+        except ExportFailed as reason:
             self._to_export.pop(source.id, None)
             if isinstance(reason.__cause__, LocalFailure | SnapshotDamaged):
                 self.on_unreadable()
             raise
+        finally:
+            self._is_exporting_rows = False
         self._context.start_background(self._remove_when_unread(export))
         return export
 
@@ -667,7 +682,11 @@ class SnapshotSchedule:
                 return
             if self._machine is None or traits_of(type(self._applier.machine)).has_costly_snapshots:
                 duration = self._context.clock.monotonic() - started_at
-                factor = _SHARED_COOLDOWN_FACTOR if manifest.shared and self.shares_rows else _CAPTURE_COOLDOWN_FACTOR
+                factor = (
+                    _SHARED_COOLDOWN_FACTOR
+                    if manifest.shared and self.shares_rows
+                    else _CAPTURE_COOLDOWN_FACTOR
+                )
                 self._cooldown_until = started_at + factor * duration
             last_entry = manifest.meta.last
             if self._aborted or last_entry.index > self._raft.state.applied:
@@ -700,6 +719,12 @@ class SnapshotSchedule:
         """Report a failed snapshot, with a retry delay that depends on the kind of failure."""
         pause = _RETRY
         match reason:
+            case ExportFailed():  # snapshots go on, or a backup that keeps trying would let the log grow
+                self._failures += 1
+                self._last_failure = self.export_trouble = str(reason)
+                self._export_not_before = self._context.clock.monotonic() + _RETRY
+                self._on_event(str(reason), {"group": self._group, **WARNING})
+                return
             case ReplayDiverged() | SnapshotUnrestorable():
                 self.problem, pause = str(reason), _RETRY_DIFFERENT
             case StateUnconfirmed():

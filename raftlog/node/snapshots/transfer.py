@@ -306,8 +306,13 @@ class SnapshotSource:
         newest: Callable[[GroupId], Manifest | None],
         events: Callable[[GroupId], EventStream | None],
         clock: Clock,
+        on_file_sent: Callable[[Manifest, int], None] = lambda manifest, number: None,
     ) -> None:
-        """`newest` returns a group's newest snapshot, or None if the group's state is not trusted."""
+        """`newest` returns a group's newest snapshot, or None if the group's state is not trusted.
+
+        `on_file_sent` gets a snapshot and the number of a shared part whose transfer begins.
+        """
+        self._on_file_sent = on_file_sent
         self._snapshots = snapshots
         self._newest = newest
         self._events = events
@@ -335,6 +340,8 @@ class SnapshotSource:
                 if self._newest(manifest.group) is None:
                     return None
                 snapshots.record_sent(manifest, self._clock.monotonic())
+                if not wanted.offset and wanted.part > len(manifest.own):
+                    self._on_file_sent(manifest, wanted.part)
                 try:
                     return await snapshots.piece(manifest, wanted.part, wanted.offset, wanted.length)
                 except DiskError:

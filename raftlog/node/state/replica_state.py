@@ -370,6 +370,11 @@ class ReplicaState:
         """Begin again from the newest usable snapshot."""
         self._restorer.begin()
 
+    def check_file(self, snapshot: Manifest, number: int) -> None:
+        """Verify a file of tables that a peer fetches. If it is damaged, no later snapshot would help that peer."""
+        if self.snapshot_schedule.shares_rows:
+            self.context.start_background(self._restorer.check_file(snapshot, number))
+
     def replace_damaged(self, snapshot: Manifest, damage: Exception) -> None:
         """Set a damaged snapshot aside, and rebuild the state without it."""
         self._restorer.replace_damaged(snapshot, damage)
@@ -486,7 +491,7 @@ class ReplicaState:
 
     def _take_snapshot(self, now: Micros) -> None:
         schedule, may, work = self.snapshot_schedule, self.may, None
-        if may.share and not self.apply_queue.is_frozen and (work := schedule.begin_copy()) is not None:
+        if may.share and not self.apply_queue.is_frozen and (work := schedule.begin_copy(now)) is not None:
             self.context.start_background(work)
         if work is not None or not may.save or self.apply_queue.is_frozen:
             return

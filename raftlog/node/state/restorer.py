@@ -165,6 +165,8 @@ class StateRestorer:
             await self._drop_later_than(manifest)
         else:
             await self._quarantine_all_except(manifest)
+            remove_exports = partial(self._context.wal.snapshots.remove_exports, self._group)
+            await self._retry_on_disk_error("cannot delete the exports of a wrong state", remove_exports)
             if (events := self._apply_queue.events) is not None:
                 await self._retry_on_disk_error("cannot delete the events of a wrong state", events.discard)
         await self._restore(manifest, attempt)
@@ -279,6 +281,15 @@ class StateRestorer:
             self._is_checking = True
             self._context.start_background(check(manifest))
 
+    async def check_file(self, manifest: Manifest, number: int) -> None:
+        """Verify one shared file, and replace the state if that file is damaged."""
+        attempt = self._attempt
+        try:
+            await self._check_part(manifest, number)
+        except SnapshotDamaged as damage:
+            if attempt == self._attempt:
+                await self._replace_damaged_state(manifest, damage)
+
     async def check_tables_for_ever(self) -> None:
         """Verify one file of the newest snapshot after another, so that damage does not wait for a read."""
         snapshots, pause = self._context.wal.snapshots, table_watch.MIN_CHECK_PAUSE
@@ -289,21 +300,15 @@ class StateRestorer:
                 continue
             numbers = {name: number for number, name in enumerate(manifest.part_names, 1) if is_shared(name)}
             last = min((name for name in numbers if name > last), default=min(numbers))
-            pause, attempt = (
-                max(table_watch.MIN_CHECK_PAUSE, table_watch.CHECK_SECONDS / len(numbers)),
-                self._attempt,
-            )
+            pause = max(table_watch.MIN_CHECK_PAUSE, table_watch.CHECK_SECONDS / len(numbers))
+            await self.check_file(manifest, numbers[last])
             try:
-                await self._check_part(manifest, numbers[last])
                 if await snapshots.renew_spare(last):
                     self._on_event(
                         f"the second copy of {last} was damaged, and is renewed",
                         {"group": self._group, **WARNING},
                     )
                 await self._snapshot_schedule.keep_spares()  # the members may have changed
-            except SnapshotDamaged as damage:
-                if attempt == self._attempt:
-                    self._context.start_background(self._replace_damaged_state(manifest, damage))
             except DiskError as error:
                 self._on_event(
                     f"cannot renew the second copy of {last}: {error}", {"group": self._group, **WARNING}

@@ -30,19 +30,23 @@ class Spares:
     async def add(self, part: str) -> bool:
         """Copy a part, unless it has a copy. Return False if the part is damaged."""
         async with self._lock:
-            if part not in self._parts and await self._copy(part, _spare_of(part)):
+            if part not in self._parts and await self._copy(part, spare_of(part)):
                 self._parts.add(part)
             return part in self._parts
 
     async def restore(self, part: str) -> bool:
         """Replace a damaged or missing part with its copy. Return False if there is no intact copy."""
         async with self._lock:
-            return part in self._parts and await self._copy(_spare_of(part), part)
+            return part in self._parts and await self._copy(spare_of(part), part)
 
     async def is_damaged(self, part: str) -> bool:
         """Return whether a part has a copy that is damaged or missing."""
         async with self._lock:
-            return part in self._parts and await self._read(_spare_of(part)) is None
+            return part in self._parts and await self._read(spare_of(part)) is None
+
+    async def is_intact(self, part: str) -> bool:
+        """Return whether a part has a copy that could replace it."""
+        return part in self._parts and not await self.is_damaged(part)
 
     async def remove(self, is_unneeded: Callable[[str], bool]) -> None:
         """Remove the copies of some parts."""
@@ -52,7 +56,7 @@ class Spares:
             unneeded = set(filter(is_unneeded, self._parts))
             self._parts -= unneeded
             await remove_files(
-                self._disk, sorted({*map(_spare_of, unneeded)}.intersection(await self._disk.names()))
+                self._disk, sorted({*map(spare_of, unneeded)}.intersection(await self._disk.names()))
             )
 
     async def _read(self, name: str) -> bytes | None:
@@ -73,5 +77,6 @@ class Spares:
         return True
 
 
-def _spare_of(part: str) -> str:
+def spare_of(part: str) -> str:
+    """Return the file name of a shared part's second copy."""
     return part.removesuffix(SHARED_SUFFIX) + SPARE_SUFFIX

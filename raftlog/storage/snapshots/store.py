@@ -215,6 +215,12 @@ class Snapshots:
         files = {name: part.length for manifest in self._all_manifests for name, part in manifest.files}
         return sum(files.values())
 
+    def size_of(self, group: GroupId) -> int:
+        """Return the bytes of a group's snapshots, exports and second copies."""
+        manifests = (*self.all(group), *self.exports(group))
+        files = {name: part.length for manifest in manifests for name, part in manifest.files}
+        return sum(length * (1 + (name in self._spares)) for name, length in files.items())
+
     # -- reading
 
     async def part(self, manifest: Manifest, number: int) -> bytes:

@@ -11,19 +11,28 @@ import pytest
 
 from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import ByKey, Context, Machine, Table, TableLimitExceeded, command, query
+from raftlog.admin.backup.offline_node import read_offline_node
+from raftlog.admin.backup.online import BackupOptions
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.snapshots import take_snapshot
+from raftlog.archive import Archive
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.versions import SHARES_TABLES
+from raftlog.machine.applying.applier import Applier
 from raftlog.machine.atomic import derived_rows
 from raftlog.machine.atomic.store import store_of
 from raftlog.node import table_space
 from raftlog.node.applying import table_watch
 from raftlog.node.conditions import Notice
+from raftlog.node.replay.file_readers import read_snapshot
+from raftlog.node.snapshots import schedule
+from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
+from raftlog.testing import determinism_guard
 from raftlog.testing.server import SimPorts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.archive.sim_archivers import archiving, now
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force, wait_until_ready
 from tests.support.cluster import (
@@ -37,6 +46,7 @@ from tests.support.cluster import (
     wait_for_equal_states,
 )
 from tests.support.placement import begin_split, group_list
+from tests.support.polling import until
 from tests.support.scenarios import simulated
 
 ROWS = 300
@@ -94,9 +104,9 @@ def _run_notes(scenario, retention=SHORT_LOG, **options):
         await snapshot(world)
         await call(world, Notes.edit, 7, 1, 1)
         await snapshot(world)
-        await scenario(world)
+        return await scenario(world)
 
-    run_cluster(begin, machine=Notes, retention=retention, **options)
+    return run_cluster(begin, machine=Notes, retention=retention, **options)
 
 
 notes_test = simulated(_run_notes, provided=1)
@@ -216,6 +226,65 @@ def test_a_backup_has_only_the_live_rows_and_its_export_is_removed(nodes, tmp_pa
     _run_notes(scenario, nodes=nodes)
 
 
+def slow_exports(seconds):
+    export = schedule.export_live_rows
+
+    async def delayed(*arguments):
+        await asyncio.sleep(seconds)
+        return await export(*arguments)
+
+    return patch.object(schedule, "export_live_rows", delayed)
+
+
+@pytest.mark.parametrize("seconds", [0, 100])
+def test_a_backup_of_the_latest_snapshot_waits_for_its_export(seconds, tmp_path):
+    async def scenario(world):
+        await back_up_to(SimNodes(world), tmp_path / "earlier")
+        await call(world, Notes.edit, 20, 1, 2)
+        await snapshot(world)
+        with slow_exports(seconds):
+            await back_up_to(SimNodes(world), tmp_path / "latest", BackupOptions(latest=True))
+        assert text(20, 2).encode() in (tmp_path / "latest").read_bytes()
+
+    _run_notes(scenario, nodes=1)
+
+
+@pytest.mark.medium
+def test_an_archive_waits_for_the_exports_of_new_shards_and_keeps_no_dead_row(tmp_path, monkeypatch):
+    monkeypatch.setattr(determinism_guard, "_reject_call", lambda what, instead: False)  # the archive is real
+    moments = []
+
+    async def scenario(world):
+        with patch.object(preparer, "MIN_PREPARED_BYTES", 1), slow_exports(25):
+            async with archiving(world, tmp_path / "archive"):
+                await asyncio.sleep(30)
+                await begin_split(world, "notes", 2)
+                await until(
+                    lambda: any(each.finished_at for each in group_list(world).splits), 30, interval=0.2
+                )
+                await call(world, Notes.edit, 20, 1, 2)
+                await asyncio.sleep(1)
+                moments.append(now(world))
+                await asyncio.sleep(90)
+
+    _run_notes(scenario, retention=Retention())
+    Archive(tmp_path / "archive").write_backup(file := tmp_path / "backup", moments[0])
+    assert [text(20, edition).encode() in file.read_bytes() for edition in (1, 2)] == [False, True]
+
+
+@notes_test(nodes=1, retention=Retention(entries=10, keep_entries=1))
+async def test_failing_exports_do_not_delay_snapshots(world):
+    state = node_of(world.hosts[0]).replica(0).raft.state
+    with patch.object(schedule, "export_live_rows", side_effect=ExportFailed("no space")) as export:
+        for id in range(30):
+            with pytest.raises(Exception, match="no space"):
+                await SimNodes(world).manifest("h1:2", 0)
+            await call(world, Notes.edit, id, 1, 2)
+            await asyncio.sleep(1)
+    assert state.applied - state.snapshot.index <= 12
+    assert export.call_count <= 4
+
+
 @notes_test(nodes=1)
 async def test_the_steps_for_erasure_leave_no_removed_row_in_any_file(world):
     (host,), secret = world.hosts, text(10, 1).encode()
@@ -280,6 +349,38 @@ def test_a_file_that_the_state_and_all_snapshots_share_is_replaced(nodes, finder
     _run_notes(scenario, nodes=nodes)
 
 
+@pytest.mark.parametrize("how", ["flip", "lose"])
+def test_tools_read_a_stopped_nodes_second_copy(how, tmp_path):
+    async def scenario(world):
+        await (host := world.hosts[0]).stop()
+        damage(host, min(files(host, ".shared")), how)
+        for name, content in files(host, "").items():
+            (tmp_path / name).write_bytes(content)
+        return (await read_offline_node(host.disk)).groups[0].snapshot
+
+    (applier := Applier(Notes)).restore(read_snapshot(tmp_path, _run_notes(scenario, nodes=1)))
+    assert applier.machine.notes == {id: text(id, 1) for id in range(ROWS)}
+
+
+@notes_test(nodes=1, non_members=1)
+async def test_a_node_notices_a_damaged_file_that_a_peer_fetches(world):
+    host, other = world.hosts
+    with patch.object(table_watch, "MIN_CHECK_PAUSE", 3000):
+        await restart(world, Notes, host)
+        damage(host, min(files(host, ".shared")), "flip")
+        await add_learner(world, host, other)
+        await asyncio.sleep(20)
+        await assert_is_whole(world)
+
+
+async def add_learner(world, host, other):
+    await node_of(host).request(
+        0, lambda raft, now: raft.propose_membership([AddLearner(as_member(other))], now)
+    )
+    await other.bootstrap(world.membership)
+    await other.start()
+
+
 @notes_test(nodes=1, non_members=1)
 async def test_second_copies_are_renewed_and_last_while_the_node_is_alone(world):
     host, other = world.hosts
@@ -293,11 +394,7 @@ async def test_second_copies_are_renewed_and_last_while_the_node_is_alone(world)
         await call(world, Notes.edit, 0, ROWS, 2)
         await snapshot(world)
     assert not spares.keys() & files(host, ".spare").keys()
-    await node_of(host).request(
-        0, lambda raft, now: raft.propose_membership([AddLearner(as_member(other))], now)
-    )
-    await other.bootstrap(world.membership)
-    await other.start()
+    await add_learner(world, host, other)
     for edition in (3, 4):
         await call(world, Notes.edit, 0, 1, edition)
         await snapshot(world)
@@ -322,7 +419,7 @@ def test_growth_is_rejected_before_the_leaders_or_a_quorums_disk_fills(short, mo
         followers = [host for host in world.hosts if host is not leader]
         hosts = {"leader": [leader], "followers": followers, "one follower": followers[:1]}[short]
         for host in hosts:
-            host.free_bytes = size
+            host.free_bytes = size * 3
         await asyncio.sleep(3)
         assert "free some space" in warnings(hosts[0])[0]
         if short == "one follower":
@@ -362,8 +459,28 @@ async def test_tables_may_grow_until_their_limit_which_rarely_changes(world):
     space, start, added = deployer_of(host).table_space, node_of(host).applied(0), 0
     with patch.multiple(table_space, MIN_LIMIT=1, RESERVED_BYTES=0), pytest.raises(TableLimitExceeded):  # noqa: PT012
         for added in range(1, 100):
-            host.free_bytes = 100_000 - space.size
+            host.free_bytes = 100_000 - max(space.size, node_of(host).wal.snapshots.size_of(0))
             await asyncio.sleep(2)
             await call(world, Notes.edit, added * ROWS, 20, 1)
     assert 23_000 < space.size <= 25_300
     assert node_of(host).applied(0) - start < 3 * added + 10
+
+
+def test_a_backup_does_not_lower_the_limit(tmp_path):
+    async def scenario(world):
+        (host,), limits = world.hosts, []
+        space = deployer_of(host).table_space
+
+        async def measure():
+            used = sum(map(len, files(host, (".shared", ".spare", ".part")).values()))
+            host.free_bytes = 100_000 - used
+            await asyncio.sleep(2)
+            limits.append(space.own_limit)
+
+        await measure()
+        await back_up_to(SimNodes(world), tmp_path / "backup")
+        await measure()
+        assert space.size < limits[0] == limits[1]
+
+    with patch.multiple(table_space, MIN_LIMIT=1, RESERVED_BYTES=0):
+        _run_notes(scenario, nodes=1)
