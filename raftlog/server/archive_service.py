@@ -105,9 +105,7 @@ class ArchiveService:
             current_at=asked_at if is_current else 0,
             birth=b"" if birth is None else encode_membership(birth),
             leads=replica.raft.leads,
-            exports_first_snapshot=bool(
-                born_with and not first_snapshot and not replica.snapshot_schedule.export_trouble
-            ),
+            exports_first_snapshot=bool(born_with and not first_snapshot and not _why_no_export(node, group)),
             first_snapshot=b"" if first_snapshot is None else encode_manifest(first_snapshot),
             switched_at=deployment.since if deployment is not None and deployment.code.id else 0,
         )
@@ -301,8 +299,15 @@ async def wait_for_copy(node: Node, snapshot: Manifest) -> Manifest:
     """Return what backups and archives get of a snapshot. Raises CallRefused if its export needs more time."""
     if (copy := await _poll_for_copy(node, snapshot)) is not None:
         return copy
-    trouble = node.replica(snapshot.group).snapshot_schedule.export_trouble
+    trouble = _why_no_export(node, snapshot.group)
     raise CallRefused(Code.UNAVAILABLE, trouble or f"{STILL_EXPORTING} of {snapshot}: try again")
+
+
+def _why_no_export(node: Node, group: GroupId) -> str:
+    """Return why a caller should ask another node instead of waiting for an export, or ""."""
+    if node.disk.poll_hung(group):
+        return "its disk hangs, so it cannot export the rows of its tables"
+    return node.replica(group).snapshot_schedule.export_trouble
 
 
 async def _poll_for_copy(node: Node, snapshot: Manifest) -> Manifest | None:

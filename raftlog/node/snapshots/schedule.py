@@ -364,7 +364,7 @@ class SnapshotSchedule:
             if self.copy_of(source) is None and self._context.wal.snapshots.find(source.id) is not None:
                 self._busy, self._written, self.export_trouble = True, 0, ""
                 self._idle.clear()
-                return self._make(partial(self._export_live_rows, source), is_export=True)
+                return self._make(partial(self._export_live_rows, source), is_export=True, is_copy=True)
         return None
 
     async def _export_live_rows(self, source: Manifest) -> Manifest:
@@ -664,13 +664,13 @@ class SnapshotSchedule:
             raise SnapshotNotTaken("the snapshot was aborted, because the state is being replaced")
         self._written += size
 
-    async def _make(self, maker: SnapshotMaker, *, is_export: bool = False) -> None:
-        """Write a snapshot. Unless it is an export, report it to the core and compact the log."""
+    async def _make(self, maker: SnapshotMaker, *, is_export: bool = False, is_copy: bool = False) -> None:
+        """Write a snapshot, or a copy of one. Unless it is an export, report it to the core and compact the log."""
         try:
-            if not await self._confirmed():
+            if not (is_copy or await self._confirmed()):
                 raise StateUnconfirmed("the snapshot is postponed until a quorum confirms this node's state")
             # The entries that the snapshot covers are never replayed, so their events must be on disk first.
-            if self._events is not None:
+            if self._events is not None and not is_copy:
                 await self._events.flush()
             async with self._context.snapshot_slots:
                 self._has_begun, started_at = True, self._context.clock.monotonic()

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from jepsen_like.sim.disk_image import Write
 from jepsen_like.sim.invariants.core_view import CoreView
 from jepsen_like.sim.invariants.rules.leases import counted_round
+from jepsen_like.sim.machines.library import FIRST_VERSION, library_of
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity, ExpectedDisk
 from jepsen_like.sim.node.group import SimGroup
@@ -39,6 +40,7 @@ from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.conditions import Notice
 from raftlog.node.log_writer import DurabilityListener, LogWriter
+from raftlog.node.replica import Replica
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
@@ -151,6 +153,7 @@ class ObservedNode(Node):
             self._context, self._context.groups[group], self._id, self.core_of(group), self._integrity
         )
         observer.silent = self._silent
+        observer.is_void = partial(_runs_in_a_later_library, self._replicas[group])
         observer.start()
         self._on_open(group)
         deployer = self._replicas[group].deployer
@@ -287,6 +290,13 @@ def _claimed_code(gate: CodeGate) -> Code:
     )
 
 
+def _runs_in_a_later_library(replica: Replica) -> bool:
+    """Return whether a new replica has yet to reach the entry that names the library, and will drop its state there."""
+    gate = replica.applier.gate
+    is_unnamed = _claimed_code(gate).environment is None and library_of(gate.code) != FIRST_VERSION
+    return is_unnamed and not replica.state.may.query
+
+
 class GroupObserver:
     """Reports the actions of one replica to its group's checker. A violation fails the run instead of being raised."""
 
@@ -302,6 +312,8 @@ class GroupObserver:
         self._expected: ExpectedDisk
         self.silent = False
         """Whether reporting has stopped, because the process is dead or the run has failed."""
+        self.is_void: Callable[[], bool] = bool
+        """Returns whether the replica serves nobody, and its digests mean nothing."""
         self.has_failed = False
         """Whether an error has discarded the core's output. The replica's messages and writes are still checked."""
         self._at_next_level = False
@@ -359,6 +371,7 @@ class GroupObserver:
             and state.origin.code != STANDBY_CODE
             and not self._context.diverged
             and not (self._group.machines.overruled and state.applied in self._group.machines.stand_ins)
+            and not (self._context.plan.has_feature("deployments") and self.is_void())
         ):
             self._checker.applied(self._id, state.applied, state.digest, state.origin)
 
