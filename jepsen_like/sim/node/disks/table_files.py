@@ -2,7 +2,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal
@@ -13,6 +13,7 @@ from raftlog.machine.atomic.record_file import RecordFile, TableFiles
 from raftlog.machine.atomic.store import Store, store_of
 from raftlog.node.applying import table_watch
 from raftlog.node.splitting import preparer
+from raftlog.storage.snapshots.manifest import shared_name
 
 FILE_READS = "effect/record-read-from-file"
 
@@ -40,15 +41,29 @@ def small_buffers(counts: Counter[str], *, buffer_bytes: int = 300) -> Iterator[
         yield
 
 
-def damage_files(machines: Iterable[object], how: Literal["flip", "lose"]) -> list[TableFiles]:
-    """Damage the tables of these state machines, and return the files of those that had records."""
-    return [store.files for store in map(store_of, machines) if store and damage_records(store, how)]
+def damage_files(
+    machines: Iterable[object], how: Literal["flip", "lose"], on_disk: Container[str]
+) -> list[TableFiles]:
+    """Damage the tables of these state machines, and return the files of those that had records.
+
+    A file is spared between its checksum and its link `on_disk`: that would be damage to a snapshot, another fault.
+    """
+
+    def is_spared(file: RecordFile) -> bool:
+        return file._checksum is not None and shared_name(file._checksum) not in on_disk
+
+    stores = filter(None, map(store_of, machines))
+    return [store.files for store in stores if damage_records(store, how, is_spared)]
 
 
-def damage_records(store: Store, how: Literal["flip", "lose"]) -> int:
+def damage_records(
+    store: Store, how: Literal["flip", "lose"], is_spared: Callable[[RecordFile], bool] = lambda file: False
+) -> int:
     """Flip a bit in every hundredth byte of each file, or cut off its second half. Return the number of files."""
     tables = () if store.files.failure else store.tables.values()
-    files = [file for table in tables for file in table.rows.view().index.files.values()]
+    files = [
+        file for table in tables for file in table.rows.view().index.files.values() if not is_spared(file)
+    ]
     for file in files:
         content = bytearray(Path(file.path).read_bytes() if file.path else file._memory)
         if how == "lose":

@@ -26,13 +26,13 @@ class EventLog:
         name: str,
         on_poison: OnPoison,
         on_replay_alarm: Callable[[], None],
-        is_removed_and_changed: Callable[[], bool],
+        has_unknown_library: Callable[[GroupId], bool],
     ) -> None:
         self._context = context
         self._name = name
         self._on_poison = on_poison
         self._on_replay_alarm = on_replay_alarm
-        self._is_removed_and_changed = is_removed_and_changed
+        self._has_unknown_library = has_unknown_library
 
     def __call__(self, text: str, fields: Mapping[str, object]) -> None:
         group = cast(GroupId, fields.get("group", META_GROUP))
@@ -66,8 +66,7 @@ class EventLog:
                     context.fail_run(Violation("I5", problem))
             case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:
                 may_differ = context.diverged or self._name in context.groups[group].machines.overruled_by
-                # A removed node may have missed the entry that names the environment of its commands.
-                may_differ = may_differ or self._is_removed_and_changed()
+                may_differ = may_differ or self._has_unknown_library(group)
                 if not (may_differ if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
                     context.fail_run(Violation("I5", f"{self._name} raises a false alarm: {text}"))
                 context.trace.count(f"event/{kind}")

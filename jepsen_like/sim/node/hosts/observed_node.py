@@ -153,7 +153,7 @@ class ObservedNode(Node):
             self._context, self._context.groups[group], self._id, self.core_of(group), self._integrity
         )
         observer.silent = self._silent
-        observer.is_void = partial(_runs_in_a_later_library, self._replicas[group])
+        observer.is_void = partial(runs_in_a_later_library, self._replicas[group])
         observer.start()
         self._on_open(group)
         deployer = self._replicas[group].deployer
@@ -290,7 +290,7 @@ def _claimed_code(gate: CodeGate) -> Code:
     )
 
 
-def _runs_in_a_later_library(replica: Replica) -> bool:
+def runs_in_a_later_library(replica: Replica) -> bool:
     """Return whether a new replica has yet to reach the entry that names the library, and will drop its state there."""
     gate = replica.applier.gate
     is_unnamed = _claimed_code(gate).environment is None and library_of(gate.code) != FIRST_VERSION

@@ -14,7 +14,7 @@ from jepsen_like.sim.node.disks.images import content_of
 from jepsen_like.sim.node.hosts.directory import apply_decisions, fixed_id_clock, join
 from jepsen_like.sim.node.hosts.event_log import EventLog, OnPoison
 from jepsen_like.sim.node.hosts.hardware import Hardware
-from jepsen_like.sim.node.hosts.observed_node import ObservedNode
+from jepsen_like.sim.node.hosts.observed_node import ObservedNode, runs_in_a_later_library
 from jepsen_like.sim.node.hosts.ports import HostPorts, options_of
 from jepsen_like.sim.node.kafka_brokers import run_broker
 from jepsen_like.sim.verdict import Violation
@@ -43,7 +43,7 @@ class Process:
         self._host = host
         self._context = host.context
         self._events = EventLog(
-            host.context, host.name, on_poison, self._accept_replay_soon, self._is_removed_and_changed
+            host.context, host.name, on_poison, self._accept_replay_soon, self._has_unknown_library
         )
         self._ports: HostPorts | None = None
         self._node: ObservedNode | None = None
@@ -163,9 +163,12 @@ class Process:
         )
         return self._node
 
-    def _is_removed_and_changed(self) -> bool:
-        """Return whether the host has another library than at first, and its node is no member any more."""
-        return self._host.library != FIRST_VERSION and not self._context.is_member(self._host.id)
+    def _has_unknown_library(self, group: GroupId) -> bool:
+        """Return whether the library has changed, and a removed node or a new replica cannot know the earlier one."""
+        if self._host.library == FIRST_VERSION:
+            return False
+        is_new = self._node is not None and runs_in_a_later_library(self._node.replica(group))
+        return is_new or not self._context.is_member(self._host.id)
 
     def _accept_replay_soon(self) -> None:
         def accept() -> None:

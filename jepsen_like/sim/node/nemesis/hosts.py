@@ -187,7 +187,11 @@ class HostFaults:
         host = self._host(fault.node)
         if (node := host.node) is None:
             raise Skipped(f"{host.name} does not run")
-        files = damage_files((node.applier_of(group).machine for group in node.groups()), fault.how)
+        files = damage_files(
+            (node.applier_of(group).machine for group in node.groups()),
+            fault.how,
+            host.drive.disk.platter.names,
+        )
         if not files:
             raise Skipped(f"{host.name} has no records in a file")
 
