@@ -32,7 +32,7 @@ from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.machine.seal import SEAL, SealAction, decode_seal_change
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
-from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_stream
+from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot, read_stream
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import OtherHistory, expected_of
 from raftlog.storage.snapshots import Manifest, SnapshotId
@@ -396,7 +396,7 @@ def _replay(
     With `keeps_keys`, the replay ends before a sealed group releases its state.
     """
     if offline.snapshot is not None:
-        replay.restore(partial(read_stream, directory, offline.snapshot))
+        replay.restore(partial(read_snapshot, directory, offline.snapshot))
     if not offline.needs_replay:
         return
     first, records, differs = replay.applied.index + 1, offline.records, False

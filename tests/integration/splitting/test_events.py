@@ -189,7 +189,7 @@ async def test_scans_watches_and_copies_continue_while_the_layout_changes(world)
         pages += await follower.next_page()
         with patch(
             "raftlog.node.splitting.follower.SplitFollower._obstacle",
-            lambda _, replica: "held" * (replica.group == 2),
+            lambda _, replica, split: "held" * (replica.group == 2),
         ):
             await begin_split(world, "kv", 4)
             await until(lambda: group_list(world).splits[-1].seals, 60, interval=0.1)

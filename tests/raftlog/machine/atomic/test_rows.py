@@ -104,6 +104,14 @@ CONTENT = [(b"k%03d" % n, b"value %d" % n) for n in range(200)]
 MANY = [(b"k%04d" % n, b"value %d" % n) for n in range(5000)]
 
 
+def test_derived_rows_notice_a_removed_row():
+    (_, rows), derived = new_rows(None, CONTENT), DerivedRows(None)
+    for _ in range(2):
+        view = derived.update(lambda source: load_saved(saved(rows), source), lambda key, _: key, print)
+        rows.put(CONTENT[0][0], None)
+    assert flat(view.batches()) == [(key, key) for key, _ in CONTENT[1:]]
+
+
 def test_an_update_of_derived_rows_reads_only_what_has_changed(tmp_path):
     (_, rows), derived = new_rows(tmp_path, MANY), DerivedRows(tmp_path)
 

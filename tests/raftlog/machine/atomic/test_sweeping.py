@@ -78,6 +78,7 @@ def run(place, script, *, size=0, level=11, folder=None):
             play(self)
 
     machine, error = Files(), None
+    machine.use_scratch_folder(folder)
     machine.files.update((key, File(bytes(size))) for key in range(ROWS))
     machine.capture()
     with pytest.MonkeyPatch.context() as patch:

@@ -49,7 +49,12 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     raft.constrain = lambda **changes: setattr(state, "constraints", replace(state.constraints, **changes))
     deployment = code and Deployment(code, 5, 100, number=number)
     gate = Fake(
-        code=OWN, may_run=OWN.may_run, checks_code=True, deployment=deployment, checks_digests_after=0
+        table_limit=0,
+        code=OWN,
+        may_run=OWN.may_run,
+        checks_code=True,
+        deployment=deployment,
+        checks_digests_after=0,
     )
     applier = Fake(gate=gate, class_versions=Fake(newest=Till), group_list=Fake(changes=0), applied=log.last)
     context = Mock(clock=Fake(monotonic=int), started_at=200, codes=Mock(hosts_differ=False))
