@@ -400,6 +400,12 @@ class OperatorService:
         _check_replay(node, group, accepts_export=accepts_export)
         progress = node.snapshot_soon(group, covers, is_copied=(is_copied := accepts_export and not stays))
         newest = node.snapshot_to_copy(group) if is_copied else node.newest_or_export(group)
+        if (
+            not is_copied
+            and newest is not None
+            and node.replica(group).snapshot_schedule.awaits_spares(newest)
+        ):
+            newest = None
         if is_copied and newest is not None and newest.meta.last.index >= covers:
             node.replica(group).snapshot_schedule.offered_at = node.clock.monotonic()
         if progress.writing:

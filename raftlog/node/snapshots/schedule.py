@@ -792,13 +792,23 @@ class SnapshotSchedule:
             self._context.schedule_full_run()
         return True
 
+    def awaits_spares(self, manifest: Manifest) -> bool:
+        """Return whether the work on a snapshot goes on, because its files have yet to get their second copies."""
+        if not (self._busy and self.shares_rows and self._is_alone):
+            return False
+        return not all(map(self._context.wal.snapshots.has_spare, manifest.part_names[len(manifest.own) :]))
+
+    @property
+    def _is_alone(self) -> bool:
+        return len(self._raft.state.membership.ids) == 1
+
     async def keep_spares(self) -> None:
         """Keep a second copy of the files of the newest snapshot's tables while no other node has the group."""
         snapshots = self._context.wal.snapshots
         if (newest := snapshots.newest(self._group)) is None or not (newest.shared and self.shares_rows):
             return
         try:
-            if len(self._raft.state.membership.ids) == 1:
+            if self._is_alone:
                 await snapshots.add_spares(newest)
             else:
                 await snapshots.remove_spares(newest)

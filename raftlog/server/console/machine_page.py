@@ -186,7 +186,7 @@ class MachinePages:
 
     async def _show_tables(self, page: ConsolePage, machine: TargetMachine, *, is_past: bool) -> None:
         if not machine.shards:
-            from raftlog.server.console.table_view import show_tables  # other classes need no sqlite3
+            from raftlog.server.console.table_view import show_tables  # other classes need not import tables
 
             await show_tables(page)
             return

@@ -29,6 +29,7 @@ from raftlog.node.snapshots import schedule
 from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
+from raftlog.storage.snapshots.spares import Spares
 from raftlog.testing import determinism_guard
 from raftlog.testing.server import SimPorts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -379,6 +380,20 @@ async def add_learner(world, host, other):
     )
     await other.bootstrap(world.membership)
     await other.start()
+
+
+@notes_test(nodes=1)
+async def test_a_requested_snapshot_is_done_only_with_its_second_copies(world):
+    (host,), add = world.hosts, Spares.add
+
+    async def slowly(spares, part):
+        await asyncio.sleep(0.2)
+        return await add(spares, part)
+
+    await call(world, Notes.edit, 0, ROWS, 2)
+    with patch.object(Spares, "add", slowly):
+        await take_snapshot(SimNodes(world), "h1:2", 0, stall_timeout=30)
+    assert sorted(files(host, ".spare").values()) == sorted(files(host, ".shared").values())
 
 
 @notes_test(nodes=1, non_members=1)

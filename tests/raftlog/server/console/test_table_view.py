@@ -11,6 +11,7 @@ import pytest
 from pydantic import BaseModel, SecretStr
 
 from raftlog import ByKey, Client, Machine, Table, command
+from tests.support.polling import until
 from tests.support.servers import HERE, member_of_all
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -70,7 +71,11 @@ async def test_operators_see_sizes_rows_and_limits(tmp_path):
         shards = [await rows(f"many.{shard}") for shard in range(2)]
         assert sorted(shards[0] + shards[1]) == expected
         assert "_pins" not in str(await view("one", table_name="_pins"))
-        assert "Table logins of many: " in str(await view("many"))
+
+        async def shows_the_total():
+            return "Table logins of many: " in str(await view("many"))
+
+        await until(shows_the_total, 60, interval=0.2)  # the console keeps the nodes' statuses for a moment
 
         assert "table logins of many: 120 rows" in await cli("status")
         tables = json.loads(await cli("status", "--json"))["tables"]
