@@ -10,7 +10,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `deploying/`, `codes`, `code_protection`: changing a group's code, and changes that escape a deployment.
 - `scheduler`, `context`: which replica runs next, and the services that replicas share.
 - `peers`, `coalesced_heartbeats`: connections to other nodes, and incoming frames.
-- `log_writer`, `disk_health`: writing the log, and monitoring the disk.
+- `log_writer`, `disk_health`, `table_space`: writing the log, monitoring the disk, and keeping tables from filling it.
 - `replica_health`, `readiness`: whether a replica runs and has caught up, and whether the node carries its share.
 - `node_health`: whether the node serves.
 - `conditions`, `report`, `skipped_checks`: what components report to operators, and the checks that could not run.

@@ -14,6 +14,7 @@
 - `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 - `class_versions`: which version of the user's class runs.
 - `group_state`, `snapshot_check`: write and restore a snapshot, and verify a new one.
+- `live_rows`: rewrites a snapshot without the files of its tables, for backups and archives.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
 - `class_warnings`: finds mistakes in a class that would show late.
 """

@@ -595,7 +595,7 @@ class ApplyQueue:
             slice.defect = defect
 
     def stop_if_tables_failed(self) -> None:
-        """Stop applying and schedule a rebuild if a query or another thread has found the tables' file unusable."""
+        """Stop applying and schedule a rebuild if a query or another thread has found a table's file unusable."""
         if self._has_failed_tables and not self.running:
             failure, position = LocalFailure(self.table_watch.state.failure), self.position
             self._stop_applying(ApplyStopped(position.index, position.ordinal, "none", failure))

@@ -4,6 +4,7 @@
 - `store`: `Snapshots`, which finds, reads and removes the snapshots of a directory.
 - `writer`: writing a snapshot that is taken locally or received from a peer.
 - `shared_parts`: files that several snapshots have in common.
+- `spares`: second copies of those files, for a group without other nodes.
 """
 
 from raftlog.storage.snapshots.manifest import Manifest, SnapshotId, SnapshotPart
