@@ -80,9 +80,13 @@ class CodeGate:
         self._set_deployment(state.deployment)
 
     def rewind(self, index: Index) -> None:
-        """Date the deployment back to the index of a seal, if its switch has followed that seal."""
-        if self.deployment is not None and self.deployment.since > index:
-            self.deployment = msgspec.structs.replace(self.deployment, since=index)
+        """Return to the index of a seal: date a later switch back, and drop the limit of the tables.
+
+        Replicas divide a sealed state at different entries, and must all give a child the same limit.
+        """
+        if self.deployment is not None:
+            since = min(self.deployment.since, index)
+            self.deployment = msgspec.structs.replace(self.deployment, since=since, table_limit=0)
 
     def admit(self, entry: Entry, record: Record | None, digest: int, machine: StateMachine) -> None:
         """Adopt what an entry changes, given the running digest before it. Raises OtherCode or ReplayDiffers."""

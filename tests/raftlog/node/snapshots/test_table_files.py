@@ -21,6 +21,8 @@ from raftlog.core.versions import SHARES_TABLES
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.atomic import derived_rows
 from raftlog.machine.atomic.store import store_of
+from raftlog.machine.dividing.children import Division
+from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.node import table_space
 from raftlog.node.applying import table_watch
 from raftlog.node.conditions import Notice
@@ -29,6 +31,7 @@ from raftlog.node.snapshots import schedule
 from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
+from raftlog.node.splitting.follower import SplitFollower
 from raftlog.storage.snapshots.spares import Spares
 from raftlog.testing import determinism_guard
 from raftlog.testing.server import SimPorts
@@ -499,3 +502,16 @@ def test_a_backup_does_not_lower_the_limit(tmp_path):
 
     with patch.multiple(table_space, MIN_LIMIT=1, RESERVED_BYTES=0):
         _run_notes(scenario, nodes=1)
+
+
+@notes_test(nodes=1)
+async def test_a_new_shard_inherits_no_limit_because_that_may_change_under_the_seal(world):
+    (host,) = world.hosts
+    parent = node_of(host).replica(0).applier
+    with patch.object(SplitFollower, "_start_builder"):
+        await begin_split(world, "notes", 2)
+        await until(lambda: parent.seal, 30)
+        host.free_bytes = 1 << 30
+        await until(lambda: parent.gate.table_limit, 30)
+    children = Division({0: 1, 1: 2}, 2).of_snapshot(parent, list(parent.write(parent.capture())))
+    assert [StreamReader(child.pieces).head().deployment.table_limit for child in children] == [0, 0]
