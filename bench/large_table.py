@@ -41,7 +41,7 @@ STEPS: Final = ("calls", "snapshot", "restart", "disk", "deployment", "field", "
 
 
 class Result(msgspec.Struct):
-    """Each figure by its name: that of this checkout, and that of the other, if there is one."""
+    """The measured figures by name. Each has a value for this checkout, and one for `--against` if given."""
 
     figures: dict[str, list[float]] = {}
     verified_rows: int = 0

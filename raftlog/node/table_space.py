@@ -17,7 +17,7 @@ from raftlog.node.state.replica_state import ReplicaState
 from raftlog.util.units import format_size
 
 RESERVED_BYTES = 192 << 20
-"""For the log, and for the replaced files that snapshots still hold. Small tables need eight times their size."""
+"""The max space kept free for the log and for replaced files. It is at most eight times the size of the tables."""
 MIN_LIMIT = 1 << 20
 _AMPLE_BYTES: Final = 1 << 30
 """While tables may grow by so much, the log has no limit."""
@@ -25,7 +25,7 @@ _CHECK_SECONDS: Final = 1.0
 
 
 class TableSpace:
-    """One replica's share of its node's free disk space."""
+    """Computes how large a replica's tables may grow on this node's disk, and logs that limit while it leads."""
 
     def __init__(self, replica: ReplicaState) -> None:
         self._replica = replica
@@ -38,7 +38,7 @@ class TableSpace:
     @property
     def size(self) -> int:
         """The bytes of the keys and values of all tables."""
-        return sum(size for _, size in self._replica.apply_queue.table_watch.state.table_sizes().values())
+        return self._replica.apply_queue.table_watch.size
 
     @property
     def needed_bytes(self) -> int:

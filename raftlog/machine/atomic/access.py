@@ -23,7 +23,7 @@ _ROWS_AT_EACH_END: Final = 100
 _TABLE_BYTES: Final = 512 << 10
 """The memory for the buffers and caches of tables, expressed in bytes of encoded state."""
 _PUT_BYTES: Final = 512
-"""What each changed row adds to the cost of a replay, also if its record stays in memory."""
+"""The bytes that each changed row counts towards the next snapshot, in addition to those written to files."""
 T = TypeVar("T")
 
 

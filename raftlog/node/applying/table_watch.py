@@ -35,6 +35,11 @@ class TableWatch:
             self.state = access_to(machine)
 
     @property
+    def size(self) -> int:
+        """The bytes of the keys and values of all tables."""
+        return sum(size for _, size in self.state.table_sizes().values())
+
+    @property
     def has_just_failed(self) -> bool:
         """Whether a failure was recorded so recently that its cause, such as a full disk, probably persists."""
         return (

@@ -189,7 +189,7 @@ class Standby:
         """Whether the standby has failed because of a replay with its own class, and not because of a loss."""
         self._drops_helper = False
         self._has_stood_in = False
-        """Whether the base includes such commands."""
+        """Whether the own class has run commands in place of the old code, without proof of their outcome."""
         self._has_deferred = False
         """Whether the standby has once left a crossing without the old code to a node that knows more."""
         self._dropped = ""

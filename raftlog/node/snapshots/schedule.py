@@ -73,7 +73,7 @@ SnapshotMaker: TypeAlias = Callable[[], Coroutine[object, object, Manifest]]
 _CAPTURE_COOLDOWN_FACTOR = 10
 """After a snapshot by capture, the next snapshot waits for this multiple of the time that the capture took."""
 _SHARED_COOLDOWN_FACTOR = 2
-"""The same for a snapshot that only links the files of tables, and mostly waits for the disk."""
+"""After a snapshot that only links the files of tables, the next waits for this multiple of its duration."""
 _STATE_SHARE = 4
 """A state that is rewritten in full waits until the new entries amount to its size divided by this number.
 

@@ -46,7 +46,7 @@ class SplitFollower:
         self._state = replicas[META_GROUP].raft.state
         self._builders: dict[GroupId, ChildBuilder] = {}
         self._preparers: dict[tuple[GroupId, GroupId], SplitPreparer] = {}
-        """By the split's first child and the parent."""
+        """The running preparations of tables, keyed by the split's first child and the parent."""
         self._class_obstacles: dict[tuple[GroupId, GroupId], str] = {}
         """The cached `_why_other_class`, by the split's first child and the parent."""
         self._proposing: set[GroupId] = set()

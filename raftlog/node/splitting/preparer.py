@@ -20,7 +20,7 @@ from raftlog.node.splitting.state_copier import StateCopier
 MIN_PREPARED_BYTES = 256 << 10
 """Smaller tables are divided within the pause."""
 _PERCENT_STEP: Final = 10
-"""Each change of the reported progress is an entry in the log of group 0."""
+"""The step in which progress is reported. It is coarse, because each change is an entry in the log of group 0."""
 
 
 class SplitPreparer:
@@ -36,7 +36,7 @@ class SplitPreparer:
 
     @staticmethod
     def is_needed(parent: Replica) -> bool:
-        size = sum(size for _, size in parent.apply_queue.table_watch.state.table_sizes().values())
+        size = parent.apply_queue.table_watch.size
         return size >= MIN_PREPARED_BYTES and parent.membership.versions.level >= SHARES_TABLES
 
     def stop(self) -> None:

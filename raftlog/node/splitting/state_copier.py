@@ -28,9 +28,7 @@ def copies_on_disk(replica: Replica) -> bool:
 
 def needed_disk_space(replica: Replica) -> int:
     """Return the free bytes that dividing a state needs."""
-    tables = sum(
-        size for _, size in replica.apply_queue.table_watch.state.table_sizes().values()
-    )  # may exceed log and snapshot
+    tables = replica.apply_queue.table_watch.size  # may exceed log and snapshot
     return (5 if copies_on_disk(replica) else 2) * max(replica.size, tables)
 
 

@@ -144,7 +144,7 @@ def hash_of(applier: Applier) -> int:
 
 
 def _hash_of_stream(pieces: Iterable[bytes | SharedFile]) -> int:
-    """Of tables, only the live rows count, because the files of replicas differ."""
+    """Hash a snapshot's stream and shared files. Tables count by their live rows, since replicas' files differ."""
     stream, files = xxhash.xxh3_64(), dict[bytes, SharedFile]()
     for piece in without_table_files(pieces):
         if isinstance(piece, SharedFile):
