@@ -1,6 +1,7 @@
 """A table's encoded rows against a dict, and under damage to their files."""
 
 import errno
+import os
 import random
 from pathlib import Path
 from unittest.mock import patch
@@ -112,6 +113,33 @@ def test_derived_rows_notice_a_removed_row():
     assert flat(view.batches()) == [(key, key) for key, _ in CONTENT[1:]]
 
 
+def test_derived_rows_notice_a_change_that_was_undone_before_it_reached_a_file():
+    (_, rows), derived = new_rows(None), DerivedRows(None)
+    rows.load([tuple(map(list, zip(*CONTENT, strict=True)))])
+    key, original = CONTENT[50]
+    rows.put(key, b"new")
+    derived.update(lambda source: source.adopt(rows.view()), lambda _, value: value * 2, print)
+    rows.put(key, original)
+    rows.put(b"z", bytes(1000))  # flushes a record that equals the stored one
+    view = derived.update(lambda source: source.adopt(rows.view()), lambda _, value: value * 2, print)
+    assert dict(flat(view.batches()))[key] == original * 2
+
+
+def test_derived_rows_keep_nothing_of_a_failed_update():
+    def update(content):
+        return derived.update(
+            lambda source: source.adopt(new_rows(None, content)[1].view()),
+            lambda _, value: b"%d" % int(value),
+            print,
+        )
+
+    derived = DerivedRows(None)
+    update([(b"a", b"1")])
+    with pytest.raises(ValueError, match="no number"):
+        update([(b"a", b"2"), (b"b", b"no number")])
+    assert flat(update([(b"a", b"1")]).batches()) == [(b"a", b"1")]
+
+
 def test_an_update_of_derived_rows_reads_only_what_has_changed(tmp_path):
     (_, rows), derived = new_rows(tmp_path, MANY), DerivedRows(tmp_path)
 
@@ -201,6 +229,14 @@ def test_files_last_only_as_long_as_they_are_needed(tmp_path):
     assert flat(view.batches()) == [(b"a", bytes(1000)), *CONTENT[:3]]
     del view
     assert not list(tmp_path.iterdir())
+
+
+def test_a_fork_does_not_remove_the_files_of_its_parent(tmp_path):
+    _, rows = new_rows(tmp_path, CONTENT)
+    assert (paths := set(tmp_path.iterdir()))
+    with patch("os.getpid", return_value=os.getpid() + 1):
+        rows.release()
+    assert set(tmp_path.iterdir()) == paths
 
 
 def test_rows_outlast_the_folder_from_which_they_were_adopted(tmp_path):

@@ -4,7 +4,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raftlog import Context, Kind, Machine, MachineError, SqlMachine, command, encode_call
+from raftlog import Context, Kind, Machine, MachineError, SqlMachine, Table, command, encode_call
+from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
 from raftlog.core.versions import HAS_TIMERS, Versions
@@ -115,6 +116,26 @@ def test_timers_of_an_sql_machine_are_part_of_the_transaction() -> None:
     restored.apply(log.entry(*fire_all(restored)))
     rows = restored.machine.db.query(lambda: restored.machine.db.execute("select name from rung").fetchall())
     assert rows == [("tea",), ("again",)]
+
+
+class Jobs(Machine):
+    rows: Table[str, int]
+
+    @command
+    def add_later(self, context: Context, key: str) -> None:
+        context.call_after(0, self.add, key)
+
+    @command
+    def add(self, key: str) -> None:
+        self.rows[key] = 1
+
+
+def test_a_timer_ignores_the_limit_of_tables_and_the_rest_of_its_entry_does_not() -> None:
+    log, applier = Log(), Applier(Jobs)
+    applier.gate.deployment = Deployment(applier.gate.code, since=0, log_time=0, table_limit=1)
+    applier.apply(log.entry(call(Jobs.add_later, "timer")))
+    applier.apply(log.entry(*fire_all(applier), call(Jobs.add, "client")))
+    assert list(applier.machine.rows) == ["timer"]
 
 
 class Guests(Alarms):

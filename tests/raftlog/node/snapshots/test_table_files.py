@@ -5,7 +5,7 @@ from datetime import timedelta
 from hashlib import shake_128
 from itertools import count
 from typing import Annotated
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -32,6 +32,8 @@ from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
 from raftlog.node.splitting.follower import SplitFollower
+from raftlog.node.state.replay_check import ReplayCheck
+from raftlog.storage import DiskError
 from raftlog.storage.snapshots.spares import Spares
 from raftlog.testing import determinism_guard
 from raftlog.testing.server import SimPorts
@@ -210,6 +212,23 @@ async def test_a_split_divides_all_rows_before_its_pause_and_then_only_the_chang
     assert [each.value for each in found] == [text(id, 1 + (id < edits)) for id in range(ROWS)]
 
 
+@notes_test(nodes=1)
+async def test_a_split_that_is_no_longer_wanted_ends_its_running_division(world):
+    split = Mock(shards=2, children_of=lambda parent: {0: 1, 1: 2})
+    dividing = preparer.SplitPreparer(node_of(world.hosts[0]).replica(0), split)
+    convert_all, steps = derived_rows._convert_all, []
+
+    def stopped_midway(*arguments):
+        steps.append("stopped")
+        dividing.stop()
+        convert_all(*arguments)
+        steps.append("finished")
+
+    with patch.object(derived_rows, "_convert_all", stopped_midway):
+        await dividing.run(announce=Mock())
+    assert steps == ["stopped"]
+
+
 # -- copies
 
 
@@ -228,6 +247,18 @@ def test_a_backup_has_only_the_live_rows_and_its_export_is_removed(nodes, tmp_pa
         assert not any(node_of(host).wal.snapshots.exports(0) for host in world.hosts)
 
     _run_notes(scenario, nodes=nodes)
+
+
+def test_a_backup_has_only_the_live_rows_while_an_old_fault_forbids_snapshots(tmp_path):
+    async def scenario(world):
+        newest = node_of(host := world.hosts[0]).newest_snapshot(0)
+        await call(world, Notes.remove, 10, 1)
+        with patch.object(ReplayCheck, "has_fault", True):
+            await back_up_to(SimNodes(world), tmp_path / "backup")
+        assert node_of(host).newest_snapshot(0) == newest, "the state was exported directly"
+
+    _run_notes(scenario, nodes=1)
+    assert [text(id, 1).encode() in (tmp_path / "backup").read_bytes() for id in (10, 11)] == [False, True]
 
 
 def slow_exports(seconds):
@@ -351,6 +382,25 @@ def test_a_file_that_the_state_and_all_snapshots_share_is_replaced(nodes, finder
         await assert_is_whole(world)
 
     _run_notes(scenario, nodes=nodes)
+
+
+@notes_test(nodes=1)
+async def test_a_single_node_keeps_its_state_if_only_a_snapshot_before_its_log_is_undamaged(world):
+    (host,) = world.hosts
+    snapshots, state = node_of(host).wal.snapshots, node_of(host).replica(0).raft.state
+    snapshots.record_sent(old := snapshots.newest(0), world.clock.monotonic())  # a reader holds the snapshot
+    with patch.object(Spares, "add", side_effect=DiskError("no space")):
+        for count in (ROWS, 1):
+            await call(world, Notes.edit, 0, count, 2)
+            await snapshot(world)
+        kept = _, previous, newest = snapshots.all(0)
+        assert old.meta.last.index < state.log.first - 1
+        name = min(set(previous.part_names) & set(newest.part_names) - set(old.part_names))
+        damage(host, name, "flip")
+        await asyncio.sleep(CHECK_SECONDS + 20)
+    assert snapshots.all(0) == kept
+    assert any("no other node has a copy" in line for line in world.log)
+    assert await call(world, Notes.read, 5) == text(5, 2)
 
 
 @pytest.mark.parametrize("how", ["flip", "lose"])

@@ -165,6 +165,15 @@ async def test_a_damaged_shared_file_invalidates_its_snapshots_and_is_fetched_ag
     await verify_all(snapshots)
 
 
+async def test_a_second_copy_survives_a_power_failure():
+    disk = SimDisk(Random(1))
+    snapshots = await open_snapshots(disk)
+    await snapshots.add_spares(only := await write_snapshot(snapshots, 1, files_in_memory(1)))
+    for seed in range(10):
+        found = await open_snapshots(SimDisk(Random(1), platter=disk.platter.after_crash(Random(seed))))
+        assert found.has_spare(only.part_name(3)), f"seed {seed}"
+
+
 async def test_shared_files_are_kept_while_no_snapshot_is_intact():
     disk = SimDisk(Random(1))
     snapshots = await open_snapshots(disk)
