@@ -38,6 +38,8 @@ class StateTraits:
         """Whether snapshots share the files of tables, which also hold rows that the state no longer has."""
         self.shares_own_files = hasattr(machine, SharesFiles.write_shared.__name__)
         self.saves_every_attribute = saving is not None
+        self.takes_over_changes = saving is not None and saving.by_name
+        """Whether a takeover converts only what has changed since an earlier rehearsal."""
         self.saving_advice = (
             "store it in the database or topics" if has_files else "annotate it in the class body"
         )

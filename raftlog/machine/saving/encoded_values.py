@@ -15,6 +15,8 @@ Data: TypeAlias = bytes | Raw
 
 _BATCH_BYTES: Final = 1 << 17
 _BATCH_VALUES: Final = 4096
+_FIRST_BATCH: Final = 2, 256
+"""The values and the estimated bytes of the first batch of a container."""
 _END: Final = re.compile(r"trailing characters \(byte (\d+)\)")
 """msgspec cannot decode a prefix of its input, but this error says where the first value ends."""
 _skip = msgspec.msgpack.Decoder(Raw).decode
@@ -65,10 +67,11 @@ class ValueReader:
     def __init__(self, chunks: Iterable[Data]) -> None:
         self._chunks = iter(chunks)
         self._buffer = memoryview(b"")
+        self._batch = _FIRST_BATCH
 
     def peek_container(self) -> Container | None:
         """Return the header of the next value, or None if that is no map or array."""
-        if not (start := self._peek(5)):
+        if not (start := self.peek(5)):
             raise ValueError("the data is truncated")
         return container_in(start)
 
@@ -76,33 +79,47 @@ class ValueReader:
         """Read the header of a map or array. Its values come next."""
         if (container := self.peek_container()) is None:
             raise ValueError("expected a map or an array")
-        self._buffer = self._buffer[container.header_size :]
+        self.skip(container.header_size)
+        self._batch = _FIRST_BATCH
         return container
 
     def value(self) -> Raw:
-        return self._read(1, 256)[0]
+        [value] = self._peek_values(1, 256)
+        self.skip(len(value))
+        return value
 
     def batches(self) -> Iterator[list[Raw]]:
         """Read a map or array, and yield its values in batches of whole rows."""
         container = self.enter()
-        left, count, size = container.rows * container.width, 2, 256
+        left = container.rows * container.width
         while left:
-            batch = self._read(min(count, left), size)
+            batch = self.peek_batch(min(left, _BATCH_VALUES))
+            self.skip(sum(map(len, batch)))
             left -= len(batch)
-            row_size = 2 * sum(map(len, batch)) // len(batch) + 1
-            count = 2 * max(1, min(4 * len(batch), _BATCH_VALUES // 2, _BATCH_BYTES // row_size))
-            size = count * row_size
             yield batch
+
+    def peek_batch(self, max_values: int) -> list[Raw]:
+        """Return some of the next values in a container: an even number, or `max_values`, which must exist."""
+        count, size = self._batch
+        batch = self._peek_values(taken := min(count, max_values), size * taken // count + 256)
+        pair_size = 2 * sum(map(len, batch)) // len(batch) + 1
+        count = 2 * max(1, min(4 * len(batch), _BATCH_BYTES // pair_size))
+        self._batch = count, count * pair_size
+        return batch
+
+    def skip(self, size: int) -> None:
+        """Move past bytes that a peek has returned."""
+        self._buffer = self._buffer[size:]
 
     @property
     def has_ended(self) -> bool:
-        return not self._peek(1)
+        return not self.peek(1)
 
-    def _read(self, count: int, size: int) -> list[Raw]:
-        """Read `count` values, which probably fit into `size` bytes."""
+    def _peek_values(self, count: int, size: int) -> list[Raw]:
+        """Return the next `count` values, which probably fit into `size` bytes."""
         head = array_head(count)
         while True:
-            window = head + self._peek(size)
+            window = head + self.peek(size)
             try:
                 end = len(_skip(window))
             except msgspec.DecodeError as error:
@@ -113,10 +130,9 @@ class ValueReader:
                 else:
                     size *= 2
                     continue
-            self._buffer = self._buffer[end - len(head) :]
             return _split(memoryview(window)[:end])
 
-    def _peek(self, size: int) -> memoryview:
+    def peek(self, size: int) -> memoryview:
         """Return the next `size` bytes, or fewer at the end of the data."""
         if (length := len(self._buffer)) < size:
             parts: list[Data | memoryview] = [self._buffer] if length else []

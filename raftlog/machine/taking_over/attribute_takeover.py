@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any, get_origin
 
 import msgspec
-from xxhash import xxh3_128_intdigest
 
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.atomic.value_codec import runs_user_code
@@ -23,7 +22,7 @@ from raftlog.machine.stored_values.mistyped_values import AnnotationChanged, Rep
 from raftlog.machine.stored_values.places import Place, decode_untyped
 from raftlog.machine.stored_values.varying_defaults import sample
 from raftlog.machine.taking_over.losses import WRITE_MIGRATION, Losses
-from raftlog.machine.taking_over.row_groups import row_groups
+from raftlog.machine.taking_over.row_groups import RowGroup, patch_dict, restore_groups
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
@@ -57,8 +56,8 @@ class AttributeTakeover:
         self._repair = Repair(self._saving, meanings, shown, losses.add)
         self._filled: dict[str, None] = {}
         """The places in the value that is being compared which have got something other than a constant default."""
-        self._groups: dict[str, dict[int, Any]] = {}
-        """The restored rows of the last state, by attribute and by the hash of their group."""
+        self._groups: dict[str, tuple[list[RowGroup], Any]] = {}
+        """The restored rows of the last state by attribute, in groups and joined."""
         self._steady: set[str] = set()
         """The new attributes whose initial values are known not to vary."""
 
@@ -190,19 +189,16 @@ class AttributeTakeover:
     def _restore_rows(
         self, machine: StateMachine, name: str, container: Container, values: ValueReader
     ) -> None:
-        earlier, groups = self._groups.pop(name, {}), dict[int, Any]()
-        restored: Any = {} if container.is_map else []
-        add, count = restored.update if container.is_map else restored.extend, 0
-        initial = getattr(machine, name, None)
-        for group in row_groups(container, values.batches()):
-            # Equal groups of a list must not share their objects, so each is used once.
-            if (rows := earlier.pop(digest := xxh3_128_intdigest(group), None)) is None:
-                rows = self._restore_group(name, group, initial)
-            groups[digest] = rows
-            add(rows)
-            count += len(rows)
+        restore = partial(self._restore_group, name, initial=getattr(machine, name, None))
+        earlier, restored = self._groups.pop(name, ([], None))
+        groups = list(restore_groups(values, earlier, restore))
+        if not (type(restored) is dict and patch_dict(restored, earlier, groups)):
+            restored = {} if container.is_map else []
+            add = restored.update if isinstance(restored, dict) else restored.extend
+            for group in groups:
+                add(group.restored)
         self._saving.assign(machine, {name: restored})
-        self._groups[name] = groups
+        self._groups[name], count = (groups, restored), sum(len(group.restored) for group in groups)
         if (kept := len(getattr(machine, name))) < count:
             detail = f"would keep only {kept:,} of its {count:,} {'keys' if container.is_map else 'items'}"
             self._losses.add(Change(Kind.CHANGED, self._places[name].path, detail))

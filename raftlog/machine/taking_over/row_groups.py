@@ -4,31 +4,93 @@ A takeover restores a group once, and recognizes it by its hash in the next snap
 more memory than small rows do.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from itertools import takewhile
+from typing import Any, Final, NamedTuple
 
 from msgspec import Raw
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64_intdigest, xxh3_128_intdigest
 
-from raftlog.machine.saving.encoded_values import Container
+from raftlog.machine.saving.encoded_values import Container, ValueReader
 
 _MEAN_ROWS: Final = 64
 _MAX_BYTES: Final = 1 << 20
 _MAX_ROWS: Final = 1024
 
 
-def row_groups(container: Container, batches: Iterable[list[Raw]]) -> Iterator[bytes]:
-    """Yield consecutive rows as containers of their own. A group ends where the hash of a key or an item says so."""
-    width, rest = container.width, list[Raw]()
-    for batch in batches:
+class RowGroup(NamedTuple):
+    """Consecutive rows: the hash, bytes and number of their encoded values, and what was restored from those."""
+
+    digest: int
+    size: int
+    values: int
+    restored: Any
+
+
+def restore_groups(
+    reader: ValueReader, earlier: Sequence[RowGroup], restore: Callable[[bytes], Any]
+) -> Iterator[RowGroup]:
+    """Read a map or array in one pass, and call `restore` for each group that `earlier` lacks, as a container.
+
+    Groups keep their order, so most cost only a hash of the bytes at which they are expected.
+    """
+    container = reader.enter()
+    unused = dict(enumerate(earlier))  # equal groups of a list must not share their objects
+    positions = {group.digest: at for at, group in unused.items()}
+    at, left = 0, container.rows * container.width
+    while left:
+        group = unused.get(at)
+        if group and group.values <= left and xxh3_128_intdigest(reader.peek(group.size)) == group.digest:
+            reader.skip(group.size)
+            del unused[at]
+        else:
+            values = _read_group(reader, container, left)
+            digest = xxh3_128_intdigest(content := b"".join(values))
+            if (group := unused.pop(positions.get(digest, -1), None)) is not None:
+                at = positions[digest]
+            else:
+                group = RowGroup(digest, len(content), len(values), restore(container.join(values)))
+        at, left = at + 1, left - group.values
+        yield group
+
+
+def patch_dict(rows: dict[Any, Any], earlier: Sequence[RowGroup], groups: Sequence[RowGroup]) -> bool:
+    """Turn the dict of the `earlier` groups into that of `groups`, at the cost of the groups that differ.
+
+    Return False if that would not give the same dict as joining the groups. `rows` is then of no use.
+    """
+    shared = set(map(id, earlier)).intersection(map(id, groups))
+    removed, added = ([each for each in side if id(each) not in shared] for side in (earlier, groups))
+    # A dict keeps the first of two equal keys, such as Decimal("1.0") and Decimal("1").
+    if any(type(key) not in (str, int, bytes) for group in (*removed, *added) for key in group.restored):
+        return False
+
+    def order(side: Sequence[RowGroup]) -> list[object]:
+        return [
+            each for group in side for each in ([(id(group),)] if id(group) in shared else group.restored)
+        ]
+
+    # A dict adds keys only at its end. So whatever follows the keys that have kept their order is inserted anew.
+    unseen, now = iter(was := order(earlier)), order(groups)
+    kept = list(takewhile(lambda each: each in unseen, now))
+    if tuple in map(type, now[len(kept) :]) or len(rows) != sum(len(group.restored) for group in earlier):
+        return False
+    for key in set(was).difference(kept):
+        del rows[key]
+    for group in added:
+        rows.update(group.restored)
+    return len(rows) == sum(len(group.restored) for group in groups)
+
+
+def _read_group(reader: ValueReader, container: Container, left: int) -> list[Raw]:
+    """Read rows up to one whose key or item has a hash that ends a group."""
+    width, values, size = container.width, list[Raw](), 0
+    while True:
+        batch = reader.peek_batch(min(left - len(values), _MEAN_ROWS * width))
         hashes = enumerate(map(xxh3_64_intdigest, batch[::width]), 1)
-        start = 0
-        for end in [rows * width for rows, digest in hashes if not digest % _MEAN_ROWS]:
-            yield container.join(rest + batch[start:end])
-            start, rest = end, []
-        rest += batch[start:]
-        if len(rest) >= _MAX_ROWS * width or sum(map(len, rest)) >= _MAX_BYTES:
-            yield container.join(rest)
-            rest = []
-    if rest:
-        yield container.join(rest)
+        end = next((rows * width for rows, digest in hashes if not digest % _MEAN_ROWS), None)
+        values += batch[:end]
+        reader.skip(taken := sum(map(len, batch[:end])))
+        size += taken
+        if end or len(values) >= min(left, _MAX_ROWS * width) or size >= _MAX_BYTES:
+            return values

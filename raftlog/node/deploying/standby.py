@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -32,7 +32,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import discard_machine, traits_of
 from raftlog.machine.taking_over.old_state import Progress, Setup
 from raftlog.machine.taking_over.takeover import TakenOver
-from raftlog.node.applying.rounds import MIN_ROUND_PAUSE, needs_another_round
+from raftlog.node.applying.rounds import needs_another_round, pause_after_round
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.takeover_check import MANUAL, Rejected, TakeoverCheck
@@ -62,6 +62,16 @@ class _Unproved(OldCodeUnusable):
 
 class _Differs(_Unproved):
     """A replay contradicts what was acknowledged."""
+
+
+class _Round(NamedTuple):
+    """A rehearsal with the helper's state at an index."""
+
+    at: Index
+    duration: Micros
+    ended_at: Micros
+    committed: Index
+    """The commit index when the rehearsal ended."""
 
 
 class _Replay:
@@ -156,9 +166,8 @@ class Standby:
         self._rehearsed_at: Micros | None = None
         """When the running rehearsal got its last piece, or was last seen to have converted more rows."""
         self._converted: tuple[str, float] | None = None
-        self._has_tables = traits_of(replica.applier.class_versions.newest).shares_rows
-        self._last_rehearsal: tuple[Index, Micros, Micros] | None = None
-        """The index of the helper's state that was rehearsed last, how long that took, and when it ended."""
+        self._traits = traits_of(replica.applier.class_versions.newest)
+        self._last_round: _Round | None = None
         self._crossed_state: RestoredState | None = None
         self._looked_at: EntryId | None = None
         """The entry after the base, once it is known not to be a switch to the node's own code."""
@@ -173,7 +182,7 @@ class Standby:
         self.stage = Stage.PREPARING
         self.crossed: EntryId | None = None
         self.replayed: Marked | None = None
-        """The digests of the state that has crossed, if the own class has run commands for it without proof."""
+        """The digests of the state that has crossed, if no node could run the old code."""
         self.cannot_cross: EntryId | None = None
         self.crossing_time: Micros = 0
         self.why_no_state = ""
@@ -188,8 +197,6 @@ class Standby:
         self.has_unproved_replay = False
         """Whether the standby has failed because of a replay with its own class, and not because of a loss."""
         self._drops_helper = False
-        self._has_stood_in = False
-        """Whether the own class has run commands in place of the old code, without proof of their outcome."""
         self._has_deferred = False
         """Whether the standby has once left a crossing without the old code to a node that knows more."""
         self._dropped = ""
@@ -298,7 +305,7 @@ class Standby:
         )
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
         self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
-        self._witness, self._has_stood_in = earlier._witness, earlier._has_stood_in
+        self._witness = earlier._witness
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -394,13 +401,7 @@ class Standby:
                 and self.crossing.at.index == replay.index
             ):
                 await self._cross(self.crossing, replay)
-            elif self._should_rehearse and (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries):
-                if self._state.log.term_at(replay.index) == self._state.term:  # no later switch is committed
-                    await self._rehearse(replay.helper.write(), replay.index)
-                    rounds = 0
-                elif not has_entries:
-                    await self._wait()
-            elif self._should_rehearse_again(replay) and (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries):
+            elif (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries) and self._is_round_due(replay):
                 await self._rehearse(replay.helper.write(), replay.index)
                 rounds = 0
             elif not has_entries:
@@ -648,7 +649,6 @@ class Standby:
             ):
                 self.cannot_cross = crossing.at
                 return
-            self._has_stood_in |= not replay.is_reliable
             await self._cross(crossing, replay)
         except OldCodeUnusable as error:
             if isinstance(error.__cause__, LocalFailure):  # this says nothing about the replay
@@ -668,12 +668,17 @@ class Standby:
     def _should_rehearse(self) -> bool:
         return self.may_prepare and self.stage is Stage.PREPARING
 
-    def _should_rehearse_again(self, replay: _Replay) -> bool:
-        """Return whether to bring the prepared tables up to date, so that a crossing finds few rows changed."""
-        if self._last_rehearsal is None or self.crossing is not None or replay.next_code is not None:
+    def _is_round_due(self, replay: _Replay) -> bool:
+        """Return whether to rehearse with the helper's state, so that a crossing finds few rows changed."""
+        last = self._last_round
+        if last is not None and replay.index < last.committed:
+            return False  # the round would be short only because it misses what was written during the last
+        if self._should_rehearse:
+            return self._state.log.term_at(replay.index) == self._state.term  # no later switch is committed
+        if last is None or self.crossing is not None or replay.next_code is not None:
             return False
-        index, duration, ended_at = self._last_rehearsal
-        is_due = replay.index > index and self._now >= ended_at + max(MIN_ROUND_PAUSE, duration)
+        pause = pause_after_round(last.duration, is_linear=not self._traits.shares_rows)
+        is_due = replay.index > last.at and self._now >= last.ended_at + pause
         # A rehearsal would share its objects with a state that has crossed, and may be about to take over.
         return is_due and self.may_prepare and self.stage is Stage.READY and self._crossed_state is None
 
@@ -701,10 +706,15 @@ class Standby:
                 return False
         finally:
             self._rehearsed_at = None
-        earlier, self.crossing_time = self._last_rehearsal, self._now - began
-        if helper_at is not None and self._has_tables:
-            self._last_rehearsal = helper_at, self.crossing_time, self._now
-            if self.stage is Stage.READY or needs_another_round(self.crossing_time, earlier and earlier[1]):
+        earlier, self.crossing_time = self._last_round, self._now - began
+        is_long = needs_another_round(self.crossing_time, earlier and earlier.duration)
+        if (
+            helper_at is not None
+            and self._traits.takes_over_changes
+            and (self._traits.shares_rows or earlier or is_long)
+        ):
+            self._last_round = _Round(helper_at, self.crossing_time, self._now, self._queue.target_index)
+            if self.stage is Stage.READY or is_long:
                 return True
         self.stage = Stage.READY
         self._on_event("its new code can take over the state", {"code": str(self._applier.gate.code)})
@@ -762,7 +772,8 @@ class Standby:
                 self._dropped = await self._takeover.keep_dropped(taken, old)
                 if self._dropped:
                     self._on_event(self._dropped, WARNING)
-                self.replayed = await self._takeover.digests_of(taken.state) if self._has_stood_in else None
+                # The base may come from an abandoned crossing, in which new code has stood in for the old.
+                self.replayed = await self._takeover.digests_of(taken.state) if crossing.is_orphaned else None
                 self.crossed, self._crossed_state = crossing.at, taken.state
         except _Unproved:
             raise  # a snapshot of the leader's may yet come in time

@@ -4,6 +4,8 @@ import tracemalloc
 from collections import deque
 from contextlib import nullcontext
 from dataclasses import dataclass
+from decimal import Decimal
+from random import Random
 
 import msgspec
 import pytest
@@ -60,6 +62,31 @@ def test_a_crossing_decodes_only_the_rows_near_a_change():
     ]
     assert -1 in decoded
     assert len(decoded) < 600
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_each_round_gives_the_rows_of_its_snapshot_in_their_order(seed):
+    random, kind = Random(seed), (int, str, Decimal)[seed % 3]
+    old = holding(dict[kind, int], {kind(key): 0 for key in range(600)})
+    takeover, rows = Takeover(Applier(type(old.machine)), accepts_loss=False), old.machine.rows
+    for number in range(25):
+        for _ in range(random.choice((0, 1, 3, 30))):
+            key, action = random.choice((kind(random.randrange(700)), *list(rows)[-1:])), random.random()
+            if action < 0.6:
+                rows.pop(key, None)
+            if action > 0.3:
+                rows[key + Decimal("0.0") if kind is Decimal else key] = number
+        assert repr(takeover.restore(snapshot(old)).state.machine.rows) == repr(rows)
+
+
+def test_a_crossing_patches_the_rehearsed_dict():
+    old = holding(dict[int, int], dict.fromkeys(range(600), 0))
+    takeover = Takeover(Applier(type(old.machine)), accepts_loss=False)
+    rehearsed = takeover.rehearse(snapshot(old)).state.machine.rows
+    del old.machine.rows[5]
+    old.machine.rows |= {300: 1, 5: 2, 700: 3}
+    assert takeover.restore(snapshot(old)).state.machine.rows is rehearsed
+    assert list(rehearsed.items()) == list(old.machine.rows.items())
 
 
 def test_equal_rows_of_a_list_stay_separate_objects():

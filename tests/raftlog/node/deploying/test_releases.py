@@ -339,9 +339,11 @@ class DoublingSelfSaving(DoublingShop, SelfSaving):
     name = "SelfSaving"
 
 
-@pytest.mark.parametrize("how", ["kill", "clean"])
+@pytest.mark.parametrize("how, is_interrupted", [("kill", False), ("clean", False), ("kill", True)])
 @pytest.mark.parametrize("old, new", [(Shop, DoublingShop), (SelfSaving, DoublingSelfSaving)])
-def test_a_late_node_does_not_keep_what_the_old_code_gives_if_new_code_has_run_in_its_place(old, new, how):
+def test_a_late_node_does_not_keep_what_the_old_code_gives_if_new_code_has_run_in_its_place(
+    old, new, how, is_interrupted
+):
     async def scenario(world):
         late, *others = leader_last(world)
         await place(world, 1, Shop.place_quietly)
@@ -355,6 +357,12 @@ def test_a_late_node_does_not_keep_what_the_old_code_gives_if_new_code_has_run_i
         await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in others), 30)
         for host in others:
             node_of(host).replica(0).accept_replay()
+        if is_interrupted:  # the new code's state is in the snapshots, but the log has no switch
+            with patch.object(Switching, "append_switch"):
+                await until(lambda: all(deployer_of(host).standby.crossed for host in others))
+                await asyncio.gather(*(stop(host, "kill") for host in others))
+            for host in others:
+                await start(host, 1)
         assert await totals(world) == {1: 2}
         await start(late, 1)
         await until(lambda: node_of(late).replica(0).state.may.query, 30)
