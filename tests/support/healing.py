@@ -19,6 +19,7 @@ from raftlog.server import Address
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.clock import SimClock
+from raftlog.testing.codes import SimCodes
 from raftlog.testing.disk import SimDisk
 from raftlog.testing.loop import run
 from raftlog.testing.network import SimNetwork
@@ -45,6 +46,7 @@ class HealingCluster:
         self.servers: dict[str, SimServer] = {}
         self.lives: dict[str, asyncio.Task[None]] = {}
         self.disks: dict[str, SimDisk] = {}
+        self.codes: dict[str, SimCodes] = {}
         self.sync_seconds: dict[str, float] = {}
         """The duration of a sync, for hosts with a slow disk."""
         self.files: Path | None = None
@@ -59,7 +61,7 @@ class HealingCluster:
                 **{"name": host, "listen": Address(host, 1), "machine": Tally, "cluster": cluster, **options}
             )
             ports = SimPorts(self.network, host, disk)
-            ports.segment_size = SEGMENT
+            ports.segment_size, ports.declared_codes = SEGMENT, self.codes.setdefault(host, SimCodes())
             if self.files is not None:
                 ports.scratch_folder = self.files / f"{host}-{len(list(self.files.iterdir()))}"
                 ports.scratch_folder.mkdir()
@@ -79,7 +81,9 @@ class HealingCluster:
         for host in hosts:
             self.network.crash(host)
             disk = self.disks.pop(host).after_crash()
-            if not wipe:
+            if wipe:
+                del self.codes[host]
+            else:
                 self.disks[host] = disk
             self.lives[host].cancel()
             self.servers.pop(host).abort()

@@ -1,6 +1,9 @@
 """Random commands on tables match a dict model on a simulated cluster, whose scratch files are real."""
 
 import asyncio
+import importlib
+import inspect
+import sys
 from collections import Counter
 from random import Random
 
@@ -36,7 +39,7 @@ class ModelRun:
         self.random = Random(1)
         self.models = {key: ShelfModel(key) for key in KEYS}
         self.events = {key: [] for key in KEYS}
-        self.groups = [META_GROUP]
+        self.groups, self.fields = [META_GROUP], 0
 
     async def run(self, disturbances) -> None:
         await self.world.form(**self.options)
@@ -129,6 +132,23 @@ class ModelRun:
         await self.world.kill(host := await self.leader(), wipe=True)
         await self.world.start(host, **self.options)
 
+    async def deploy(self) -> None:
+        """Add a field to the rows of a table, one node at a time."""
+        self.add_field()
+        for host in FIRST_THREE:
+            await self.world.kill(host)
+            await self.world.start(host, **self.options)
+            await self.world.until_ready(host, timeout=TIMEOUT)
+        await self.wait_for_new_code()
+
+    async def deploy_through_power_failures(self) -> None:
+        self.add_field()
+        for _ in range(4):
+            await self.world.kill(*FIRST_THREE)
+            await self.world.start(*FIRST_THREE, **self.options)
+            await asyncio.sleep(self.random.uniform(0, PHASE_SECONDS))
+        await self.wait_for_new_code()
+
     async def split(self) -> None:
         node = self.world.servers[await self.leader()].node
         first = (await node.splits.begin("shelves", 2)).first_child
@@ -137,6 +157,24 @@ class ModelRun:
         self.groups = [first, first + 1]
 
     # -- helpers
+
+    def add_field(self) -> None:
+        self.fields += 1
+        last = "    marks: list[int] = field(default_factory=list)\n"
+        added = "".join(f"    added_{number}: int = {number}\n" for number in range(self.fields))
+        source = inspect.getsource(inspect.getmodule(Shelves)).replace(last, last + added)
+        (self.world.files / f"{(name := f'wider_shelves_{self.fields}')}.py").write_text(source)
+        importlib.invalidate_caches()
+        sys.modules.pop(name, None)
+        self.options["machine"] = importlib.import_module(name).Shelves
+
+    async def wait_for_new_code(self) -> None:
+        await self.world.until_ready(*FIRST_THREE, timeout=TIMEOUT)
+        places = [(host, group) for host in FIRST_THREE for group in self.groups]
+        await self.wait(
+            lambda: not any(self.replica(*each).deployer.standby for each in places), "the switch"
+        )
+        assert {type(self.replica(*each).applier.machine) for each in places} == {self.options["machine"]}
 
     def replica(self, host, group=None):
         return self.world.servers[host].node.replica(self.groups[0] if group is None else group)
@@ -155,17 +193,29 @@ class ModelRun:
 BEFORE_SPLIT = (
     ModelRun.restart_leader,
     ModelRun.flip_bits,
+    ModelRun.deploy,
     ModelRun.diverge,
     ModelRun.wipe,
     ModelRun.restart_all,
+    ModelRun.deploy_through_power_failures,
 )
-AFTER_SPLIT = (ModelRun.lose_records, ModelRun.diverge, ModelRun.wipe, ModelRun.restart_all)
+AFTER_SPLIT = (
+    ModelRun.lose_records,
+    ModelRun.diverge,
+    ModelRun.deploy,
+    ModelRun.wipe,
+    ModelRun.restart_all,
+    ModelRun.deploy_through_power_failures,
+    ModelRun.flip_bits,
+    ModelRun.restart_leader,
+)
 
 
 @pytest.mark.parametrize(
-    "commands", [pytest.param(3_000, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.accept)]
+    "commands", [pytest.param(3_200, marks=pytest.mark.slow), pytest.param(100_000, marks=pytest.mark.accept)]
 )
-def test_random_commands_match_the_model(commands: int, tmp_path) -> None:
+def test_random_commands_match_the_model(commands: int, tmp_path, monkeypatch) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
     counts, disturbances = Counter[str](), (*BEFORE_SPLIT, ModelRun.split, *AFTER_SPLIT)
 
     async def scenario(world: HealingCluster) -> None:
