@@ -132,7 +132,9 @@ class Cluster(Store):
         return {"longest wait in a split, s": writers.latencies(0)[-1]}
 
     async def _deploy(self) -> float:
-        return (await self.restart(self.entries, changes_code=True)).seconds
+        wait = await self.restart(self.entries, changes_code=True)
+        click.echo("\n".join(wait.timeline), err=True)
+        return wait.seconds
 
     def _writer(self, client: Client, entries: int) -> Callable[[int], Awaitable[object]]:
         return lambda _: client.call(self.machine.touch, f"row-{self.rng.randrange(entries):010}")

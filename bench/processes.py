@@ -205,6 +205,18 @@ def family_use(pid: int) -> tuple[float, int]:
     return seconds, resident
 
 
+def family_memory(pid: int) -> int:
+    """Return the bytes of memory of a process and its descendants. Pages that processes share count in proportion."""
+    size = 0
+    with suppress(OSError, IndexError):
+        size = (
+            int(pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) << 10
+        )
+        for children in pathlib.Path(f"/proc/{pid}").glob("task/*/children"):
+            size += sum(map(family_memory, map(int, children.read_text().split())))
+    return size
+
+
 def host_cpu_seconds() -> tuple[float, float]:
     """Return the host's busy and total CPU seconds since boot. Time stolen by the hypervisor counts as busy."""
     user, nice, system, idle, waiting, *others = map(int, _first_line("/proc/stat").split()[1:9])

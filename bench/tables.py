@@ -25,7 +25,7 @@ from bench.command import (
 )
 from bench.deployments import HERE, PATIENCE, Subject, is_ready, snapshot
 from bench.figures import Range, range_of
-from bench.processes import family_use
+from bench.processes import family_memory, family_use
 from raftlog import Client, Ok
 from raftlog.admin import Operator
 
@@ -109,8 +109,10 @@ class Store(Subject):
     async def watch_memory(self) -> None:
         """Sample the memory of each node with its child processes, until cancelled."""
         while True:
-            self._peak = max(self._peak, *(family_use(pid)[1] for pid in self.nodes.processes.values()))
-            await asyncio.sleep(0.1)
+            for pid in list(self.nodes.processes.values()):
+                if family_use(pid)[1] > self._peak:  # far cheaper, but counts the pages of a fork twice
+                    self._peak = max(self._peak, await asyncio.to_thread(family_memory, pid))
+            await asyncio.sleep(0.25)
 
     def pop_peak(self) -> float:
         """Return a node's peak memory since the last call, in MiB."""
