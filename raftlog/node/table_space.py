@@ -16,7 +16,7 @@ from raftlog.node.conditions import Condition, Notice
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.util.units import format_size
 
-RESERVED_BYTES = 192 << 20
+RESERVED_BYTES = 256 << 20
 """The max space kept free for the log and for replaced files. It is at most eight times the size of the tables."""
 MIN_LIMIT = 1 << 20
 _AMPLE_BYTES: Final = 1 << 30
@@ -51,7 +51,7 @@ class TableSpace:
 
     @property
     def _bytes_per_row_byte(self) -> float:
-        return 4 if len(self._replica.raft.state.membership.ids) == 1 else 2.5
+        return 4 if self._replica.snapshot_schedule.second_copies.are_wanted else 2.5
 
     @property
     def _limit_in_force(self) -> int:
@@ -63,6 +63,7 @@ class TableSpace:
             await asyncio.sleep(_CHECK_SECONDS)
             if self._replica.may.inspect:  # otherwise the size is unknown
                 self._measure()
+            await self._replica.snapshot_schedule.follow_free_space()
             if self.own_limit or self._limit_in_force:
                 self._context.schedule_full_run()
 
@@ -71,7 +72,9 @@ class TableSpace:
         if (free := self._context.free_bytes()) is None:
             return
         needs = [each for each in self._context.table_needs() if each[0]]
-        needed = sum(need for _, need in needs) + min(RESERVED_BYTES, 8 * sum(size for size, _ in needs))
+        reserved = min(RESERVED_BYTES, 8 * sum(size for size, _ in needs))
+        # Half of that is for the log, whose growth and compaction must not move the limit.
+        needed = sum(need for _, need in needs) + reserved - min(self._context.wal.size, reserved // 2)
         if (room := int((free - needed) / self._bytes_per_row_byte / max(1, len(needs)))) < _AMPLE_BYTES:
             self.own_limit = max(MIN_LIMIT, self.size + room)
         if self.own_limit and self.size > self.own_limit * 9 // 10:
@@ -109,7 +112,9 @@ class TableSpace:
     def conditions(self) -> Iterator[Condition]:
         limit, cause = self._limit_in_force, self._shortage
         if not cause and limit and self.size > limit * 9 // 10:
-            cause = "the disks of other nodes are nearly full"
+            cause = "the leader has found too little space on the disks"
+        if self._replica.snapshot_schedule.second_copies.lack_space:
+            cause = "its disk has no space for a second copy of its tables"
         if cause:
             rejects = (
                 f" Commands that would grow the tables beyond {format_size(limit)} are rejected."

@@ -20,7 +20,7 @@ from raftlog.storage.segments.segment import segment_sequences
 from raftlog.storage.snapshots import Manifest, Snapshots
 from raftlog.storage.snapshots.manifest import decode_manifest, is_manifest
 from raftlog.storage.snapshots.spares import Spares
-from raftlog.storage.snapshots.store import SnapshotDamaged, read_manifest
+from raftlog.storage.snapshots.store import read_manifest
 from raftlog.storage.wal.recovery import BatchReader, examine, examine_after
 from raftlog.storage.wal.repair import readable_links
 
@@ -190,14 +190,9 @@ async def _newest_intact_snapshot(
     snapshots: Snapshots, spares: Spares, group: GroupId, damage: list[str]
 ) -> Manifest | None:
     for manifest in reversed(snapshots.all(group)):
-        for number in range(1, len(manifest.parts) + 1):
-            try:
-                await snapshots.check(manifest, number)
-            except SnapshotDamaged as error:
-                damage.append(str(error.damage))
-                if not await spares.is_intact(error.damage.file):
-                    break
-        else:
+        found, is_usable = await snapshots.find_damage(manifest, spares)
+        damage += map(str, found)
+        if is_usable:
             return manifest
     return None
 

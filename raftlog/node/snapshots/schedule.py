@@ -45,7 +45,9 @@ from raftlog.node.snapshots.builders import (
     snapshot_by_capture,
     snapshot_by_replay,
 )
+from raftlog.node.snapshots.disk_pressure import DiskPressure
 from raftlog.node.snapshots.retention import Retention, SinceSnapshot
+from raftlog.node.snapshots.second_copies import SecondCopies
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.storage.snapshots import HOLD_TIME, MAX_HELD, Manifest, SnapshotDamaged, SnapshotId
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
@@ -184,6 +186,8 @@ class SnapshotSchedule:
             traits_of(each).shares_own_files for each in lineage
         )
         """Whether any files in the group's snapshots are those of tables."""
+        self._pressure = DiskPressure(retention.bytes)
+        self.second_copies = SecondCopies(context, group, raft, on_event, self._pressure)
         self._replay_cost = 0
         """The state's `replay_cost` at the last snapshot."""
         self._is_early = self._has_been_early = False
@@ -287,9 +291,13 @@ class SnapshotSchedule:
     def on_state_replaced(self) -> None:
         """Count the work of the new state, which is about to begin."""
         self._replay_cost = 0
+        # After a restore from a backup, a group's only node has nothing to fall back on.
+        snapshots = self._context.wal.snapshots.all(self._group)
+        if self.second_copies.are_wanted and len(snapshots) == 1 and self._raft.state.log.first > 1:
+            self.request()
 
     async def compact(self) -> None:
-        """Drop the snapshots and entries that a standby no longer needs."""
+        """Drop the snapshots and entries that are no longer needed, without taking a snapshot."""
         if not self._busy and not self._ended:
             self._busy = True
             with suppress(KeyError):  # the group was removed from the log meanwhile
@@ -465,7 +473,8 @@ class SnapshotSchedule:
         # A short entry may change many rows, and each change of a row writes a whole record.
         cost = access_to(self._applier.machine).replay_cost - self._replay_cost
         self._is_early = (
-            cost >= self._retention.bytes and self._raft.state.membership.versions.level >= SHARES_TABLES
+            cost >= self._pressure.interval_bytes
+            and self._raft.state.membership.versions.level >= SHARES_TABLES
         )
         return self._is_early
 
@@ -765,15 +774,39 @@ class SnapshotSchedule:
                     self.request()
 
     @property
+    def _newest_of_tables(self) -> Manifest | None:
+        """The newest snapshot, if that shares the files of tables."""
+        newest = self._context.wal.snapshots.newest(self._group)
+        return newest if newest is not None and newest.shared and self.shares_rows else None
+
+    def _measure_pressure(self) -> None:
+        if (newest := self._newest_of_tables) is None:
+            self._pressure.update(None, 0)
+        else:
+            self._pressure.update(self._context.free_bytes(), newest.size)
+
+    async def follow_free_space(self) -> None:
+        """Drop what is dispensable if the disk is short of space for tables. Call this every second."""
+        self._measure_pressure()
+        if self._pressure.is_short:
+            await self.compact()
+            self._context.schedule_full_run()
+
+    @property
+    def _is_too_full(self) -> bool:
+        """Whether the disk is too full for another snapshot."""
+        return self._context.wal.full and self._failures_in_a_row > 0
+
+    @property
     def _keep_count(self) -> int:
-        """The number of snapshots to keep: only the newest if the disk is too full for another snapshot."""
-        return 1 if self._context.wal.full and self._failures_in_a_row else KEPT_SNAPSHOTS
+        return 1 if self._is_too_full or self._pressure.is_short else KEPT_SNAPSHOTS
 
     async def _compact(self) -> bool:
         """Drop old snapshots and compact the log. Return whether any entries could be dropped."""
+        self._measure_pressure()
         keep_count = self._keep_count
         # On a full disk, do not wait for peers that still read an old snapshot.
-        now = self._context.clock.monotonic() if keep_count == KEPT_SNAPSHOTS else None
+        now = None if self._is_too_full else self._context.clock.monotonic()
         self._has_leftovers = True
         await self._context.wal.snapshots.keep_newest(
             self._group, keep_count, now=now, also=self._unarchived_start
@@ -794,30 +827,18 @@ class SnapshotSchedule:
 
     def awaits_spares(self, manifest: Manifest) -> bool:
         """Return whether the work on a snapshot goes on, because its files have yet to get their second copies."""
-        if not (self._busy and self.shares_rows and self._is_alone):
-            return False
-        return not all(map(self._context.wal.snapshots.has_spare, manifest.part_names[len(manifest.own) :]))
-
-    @property
-    def _is_alone(self) -> bool:
-        return len(self._raft.state.membership.ids) == 1
+        copies = self.second_copies
+        return (
+            self._busy and self.shares_rows and not copies.lack_space and copies.missing_bytes(manifest) > 0
+        )
 
     async def keep_spares(self) -> None:
-        """Keep a second copy of the files of the newest snapshot's tables while no other node has the group."""
-        snapshots = self._context.wal.snapshots
-        if (newest := snapshots.newest(self._group)) is None or not (newest.shared and self.shares_rows):
-            return
-        try:
-            if self._is_alone:
-                await snapshots.add_spares(newest)
-            else:
-                await snapshots.remove_spares(newest)
-        except SnapshotDamaged:
-            self.on_unreadable()
-        except DiskError as error:
-            self._on_event(
-                f"cannot keep a second copy of its tables: {error}", {"group": self._group, **WARNING}
-            )
+        """Bring the second copies of the newest snapshot's tables up to date."""
+        if (newest := self._newest_of_tables) is not None:
+            try:
+                await self.second_copies.update(newest)
+            except SnapshotDamaged:
+                self.on_unreadable()
 
     @property
     def _unarchived_start(self) -> Manifest | None:
@@ -842,20 +863,20 @@ class SnapshotSchedule:
         """Return the highest index up to which the log may be compacted, or None if no entry may be dropped."""
         wal, group, retention = self._context.wal, self._group, self._retention
         snapshots = self._known_snapshots
-        if len(snapshots) < self._keep_count:
+        if len(snapshots) < (keep_count := self._keep_count):
             return None
         if self._raft.state.installing:  # the newest was just fetched, and the log on disk may end before it
             return None
         base = wal.recovered(group).base.last.index
-        newest, oldest_kept = snapshots[-1].meta.last.index, snapshots[-self._keep_count].meta.last.index
+        newest, oldest_kept = snapshots[-1].meta.last.index, snapshots[-keep_count].meta.last.index
         # While there is space, also keep the entries that followers and archives may need.
-        if wal.size < retention.most_bytes and not wal.full:
+        if wal.size < retention.most_bytes and not wal.full and not self._pressure.is_nearly_full:
             count = min(retention.keep_entries, wal.entries_within(group, newest, retention.keep_bytes))
             target = newest - count
             if target < oldest_kept:
                 target = await self._last_expired(max(base, target), oldest_kept)
             target = min(target, oldest_kept, self._raft.role.needed_from - 1)
-            if self._has_been_early:
+            if self._has_been_early and keep_count == KEPT_SNAPSHOTS:
                 target = min(target, self._previous_start)
             if (archived := self._context.archived(group)) is not None:
                 target = min(target, archived)

@@ -309,6 +309,18 @@ class Snapshots:
         """Return whether the shared part with this file name has a second copy."""
         return part in self._spares
 
+    async def find_damage(self, manifest: Manifest, spares: Spares) -> tuple[list[Damage], bool]:
+        """Return the damage in a stopped node's snapshot, and whether a start can use it with the second copies."""
+        found = []
+        for number in range(1, len(manifest.parts) + 1):
+            try:
+                await self.check(manifest, number)
+            except SnapshotDamaged as error:
+                found.append(error.damage)
+                if not await spares.is_intact(error.damage.file):
+                    return found, False
+        return found, True
+
     async def add_spares(self, manifest: Manifest) -> None:
         """Give each shared part of a snapshot a second copy. Raises SnapshotDamaged or DiskError."""
         for number in range(len(manifest.own) + 1, len(manifest.parts) + 1):
@@ -318,6 +330,13 @@ class Snapshots:
     async def remove_spares(self, manifest: Manifest) -> None:
         """Remove the second copies of a snapshot's shared parts. Raises DiskError."""
         await self._spares.remove(set(manifest.part_names).__contains__)
+
+    async def remove_old_spares(self) -> None:
+        """Remove the second copies of the parts that no group's newest snapshot lists. Raises DiskError."""
+        needed = {
+            name for manifests in self._groups.values() if manifests for name in manifests[-1].part_names
+        }
+        await self._spares.remove(lambda part: part not in needed)
 
     async def renew_spare(self, part: str) -> bool:
         """Verify the second copy of a shared part, if it has one, and return whether it had to be made again."""
@@ -406,6 +425,7 @@ class Snapshots:
         manifests = [name for name in names if not is_part(name)]
         await remove_files(self._disk, manifests)
         await remove_files(self._disk, [name for name in names if is_part(name)])
+        await self._remove_unlisted()  # its links would keep replaced files on a full disk
 
     def add(self, manifest: Manifest) -> None:
         """Register a snapshot that has become durable."""

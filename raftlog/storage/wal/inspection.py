@@ -30,6 +30,7 @@ from raftlog.storage.segments.records import EntryRecord, GroupListRecord, Recor
 from raftlog.storage.segments.segment import segment_sequences
 from raftlog.storage.snapshots import Manifest, Snapshots
 from raftlog.storage.snapshots.manifest import decode_manifest, is_manifest
+from raftlog.storage.snapshots.spares import Spares
 from raftlog.storage.snapshots.store import read_manifest
 from raftlog.storage.wal.recovery import ExaminedLog, examine, length_without_zeros, search
 from raftlog.storage.wal.repair import only_voter_reason, plan_repair
@@ -130,6 +131,8 @@ class SnapshotReport(msgspec.Struct, frozen=True):
     parts: int
     problem: str
     """A description of the damage, or "" if the snapshot is intact."""
+    has_second_copy: bool = False
+    """Whether a start can repair all that damage from the second copies of the files."""
 
 
 class LogReport(msgspec.Struct, frozen=True):
@@ -228,7 +231,7 @@ async def verify(disk: Disk) -> LogReport:
     names = await disk.names()
     row = await _list_row(disk)
     listed = row.listed if isinstance(row, ListRow) else NO_GROUPS
-    reports = [await _snapshot_report(disk, name) for name in names if is_manifest(name)]
+    reports = [await _snapshot_report(disk, name, Spares(disk, names)) for name in names if is_manifest(name)]
     snapshots = tuple(report for report in reports if not listed.was_removed(report.group))
     if identity is not None:
         snapshots = tuple(report for report in snapshots if listed.is_on(report.group, identity.node))
@@ -244,7 +247,7 @@ async def verify(disk: Disk) -> LogReport:
             identity, segments, None, (), (), tuple(problems), snapshots, quarantined, way_to_start, listed
         )
     if identity is not None and any(report.problem for report in snapshots):
-        way_to_start = _describe_snapshot_recovery(identity, examined)
+        way_to_start = _describe_snapshot_recovery(identity, examined, snapshots)
     torn = tuple(Damage(name, at, f"{to - at} bytes of an unsynced write") for name, at, to in examined.torn)
     groups = _group_reports(examined)
     return LogReport(
@@ -270,35 +273,49 @@ async def _describe_repair(disk: Disk, identity: DirectoryIdentity | None, damag
         return str(error)
 
 
-def _describe_snapshot_recovery(identity: DirectoryIdentity, examined: ExaminedLog) -> str:
-    if any(only_voter_reason(identity.node, group, log.membership) for group, log in examined.groups.items()):
+def _describe_snapshot_recovery(
+    identity: DirectoryIdentity, examined: ExaminedLog, snapshots: Sequence[SnapshotReport]
+) -> str:
+    if all(report.has_second_copy for report in snapshots if report.problem):
+        return "a start restores the damaged files from their second copies"
+    missing = _groups_without_snapshot(examined, snapshots)
+    if any(only_voter_reason(identity.node, group, examined.groups[group].membership) for group in missing):
         return ""
     return "a start sets damaged snapshots aside and recovers from an older snapshot and the log, or from another node"
 
 
-async def _snapshot_report(disk: Disk, name: str) -> SnapshotReport:
-    problem = ""
+async def _snapshot_report(disk: Disk, name: str, spares: Spares) -> SnapshotReport:
     try:
         manifest = decode_manifest(await disk.read(name, 0, await disk.size(name)), name)
     except (LogDamaged, StorageRefused) as error:
         reason = error.damage.reason if isinstance(error, LogDamaged) else str(error)
         return SnapshotReport(name, GroupId(0), NOTHING, 0, 0, reason)
+    (reader := Snapshots(disk, manifest.cluster, entropy=lambda: 0, part_size=1)).add(manifest)
     try:
         await read_manifest(disk, manifest.cluster, name)
-        reader = Snapshots(disk, manifest.cluster, entropy=lambda: 0, part_size=1)
-        await reader.verify(manifest)
     except LogDamaged as error:
-        problem = f"{error.damage.file}: {error.damage.reason}"
-    return SnapshotReport(
-        name, manifest.group, manifest.meta.last, manifest.size, len(manifest.parts), problem
-    )
+        found, is_usable = [error.damage], error.damage.file in spares
+        is_usable = is_usable and (await reader.find_damage(manifest, spares))[1]
+    else:
+        found, is_usable = await reader.find_damage(manifest, spares)
+    problem = f"{found[0].file}: {found[0].reason}" if found else ""
+    at, parts = manifest.meta.last, len(manifest.parts)
+    return SnapshotReport(name, manifest.group, at, manifest.size, parts, problem, is_usable and bool(found))
+
+
+def _groups_without_snapshot(examined: ExaminedLog, snapshots: Sequence[SnapshotReport]) -> Iterator[GroupId]:
+    usable = [report for report in snapshots if not report.problem or report.has_second_copy]
+    for group, log in sorted(examined.groups.items()):
+        newest = max((report.at.index for report in usable if report.group == group), default=0)
+        if log.base.last != NOTHING and log.base.last.index > newest:
+            yield group
 
 
 def _missing_snapshots(examined: ExaminedLog | None, snapshots: Sequence[SnapshotReport]) -> Iterator[str]:
-    for group, log in sorted(examined.groups.items() if examined is not None else ()):
-        states = [report.at.index for report in snapshots if report.group == group and not report.problem]
-        if log.base.last != NOTHING and log.base.last.index > max(states, default=0):
-            yield f"group {group} begins after a snapshot at {log.base.last}, and there is no such snapshot here"
+    if examined is not None:
+        for group in _groups_without_snapshot(examined, snapshots):
+            base = examined.groups[group].base.last
+            yield f"group {group} begins after a snapshot at {base}, and there is no such snapshot here"
 
 
 def _group_reports(examined: ExaminedLog) -> tuple[GroupReport, ...]:

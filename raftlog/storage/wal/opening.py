@@ -142,7 +142,10 @@ async def prepare_log(
             if (read_error := snapshots.read_error) is not None:
                 raise read_error
             if not repair or only_voter_reason(identity.node, group, log.membership):
-                raise StorageRefused(f"group {group} {reason}: put it back, or go on without this node")
+                found = "".join(f"; set aside as damaged: {each}" for each in snapshots.damage)
+                raise StorageRefused(
+                    f"group {group} {reason}: put it back, or go on without this node{found}"
+                )
             damage.append(Damage("snapshots", 0, reason, f"group {group}"))
     await snapshots.quarantine_unreadable()
     await make_end_durable(disk, examined)

@@ -14,6 +14,7 @@ from raftlog import ByKey, Context, Machine, Table, TableLimitExceeded, command,
 from raftlog.admin.backup.offline_node import read_offline_node
 from raftlog.admin.backup.online import BackupOptions
 from raftlog.admin.backup.reader import check_backup
+from raftlog.admin.backup.restore import restore
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.archive import Archive
 from raftlog.core.membership_change import AddLearner
@@ -26,22 +27,26 @@ from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.node import table_space
 from raftlog.node.applying import table_watch
 from raftlog.node.conditions import Notice
+from raftlog.node.deploying.takeover_check import TakeoverCheck
 from raftlog.node.replay.file_readers import read_snapshot
-from raftlog.node.snapshots import schedule
+from raftlog.node.snapshots import disk_pressure, schedule
 from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
 from raftlog.node.splitting.follower import SplitFollower
 from raftlog.node.state.replay_check import ReplayCheck
-from raftlog.storage import DiskError
-from raftlog.storage.snapshots.spares import Spares
+from raftlog.storage import DiskError, DiskFull
+from raftlog.storage.snapshots.spares import Spares, spare_of
+from raftlog.storage.wal.inspection import verify
 from raftlog.testing import determinism_guard
+from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.archive.sim_archivers import archiving, now
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force, wait_until_ready
 from tests.support.cluster import (
+    SimulatedCluster,
     as_member,
     client_of,
     follower_of,
@@ -186,6 +191,36 @@ async def test_a_crossing_converts_only_the_rows_that_have_changed_since_the_las
     await restart(world, Wider, *(host for host in world.hosts if host is not canary))
     await wait_until_in_force(*world.hosts)
     assert [await call(world, Notes.read, id) for id in (99, 100)] == [text(99, 2), text(100, 1)]
+
+
+class InMemory(Notes):
+    name = "Notes"
+    notes: Annotated[dict[int, str], ByKey]
+
+    def __init__(self) -> None:
+        self.notes = {}
+
+
+@pytest.mark.parametrize("new", [Wider, InMemory])
+@notes_test()
+async def test_a_node_is_ready_only_after_a_round_with_the_writes_during_its_conversion(world, new):
+    take_over, rounds = TakeoverCheck.restore, []
+
+    async def slowly(check, pieces, *, is_rehearsal):
+        taken = await take_over(check, pieces, is_rehearsal=is_rehearsal)
+        rounds.append(taken.state.at.index)
+        if len(rounds) == 1:
+            await asyncio.sleep(1)
+            for id in range(30):
+                await call(world, Notes.edit, id, 1, 2)
+            rounds.append(node_of(leader_of(world)).applied(0))
+            await asyncio.sleep(1)
+        return taken
+
+    with patch.object(TakeoverCheck, "restore", slowly):
+        await restart(world, new, follower_of(world))
+    first, written, second, *_ = rounds
+    assert first < written <= second
 
 
 @notes_test()
@@ -416,6 +451,27 @@ def test_tools_read_a_stopped_nodes_second_copy(how, tmp_path):
     assert applier.machine.notes == {id: text(id, 1) for id in range(ROWS)}
 
 
+@pytest.mark.parametrize("how", ["flip", "lose"])
+@pytest.mark.parametrize("what", ["file", "both copies", "index"])
+def test_verify_says_whether_a_single_node_will_start(what, how):
+    async def scenario(world):
+        (host,) = world.hosts
+        older, newest = node_of(host).wal.snapshots.all(0)
+        own, shared = newest.part_names[0], min({*older.part_names} & {*newest.part_names})
+        await host.crash()
+        for name in {"file": [shared], "both copies": [shared, spare_of(shared)], "index": [own]}[what]:
+            damage(host, name, how)
+        report = await verify(host.disk)
+        assert not report.sound
+        assert report.way_to_start.split()[2:3] == {"file": ["restores"], "index": ["sets"]}.get(what, [])
+        assert any("no such snapshot" in each for each in report.problems) == (what == "both copies")
+        if report.way_to_start:
+            await host.start()
+            await assert_is_whole(world)
+
+    _run_notes(scenario, nodes=1)
+
+
 @notes_test(nodes=1, non_members=1)
 async def test_a_node_notices_a_damaged_file_that_a_peer_fetches(world):
     host, other = world.hosts
@@ -446,7 +502,8 @@ async def test_a_requested_snapshot_is_done_only_with_its_second_copies(world):
     await call(world, Notes.edit, 0, ROWS, 2)
     with patch.object(Spares, "add", slowly):
         await take_snapshot(SimNodes(world), "h1:2", 0, stall_timeout=30)
-    assert sorted(files(host, ".spare").values()) == sorted(files(host, ".shared").values())
+    newest = files(host, ".shared").keys() & set(node_of(host).wal.snapshots.newest(0).part_names)
+    assert files(host, ".spare") == {spare_of(name): files(host, ".shared")[name] for name in newest}
 
 
 @notes_test(nodes=1, non_members=1)
@@ -534,6 +591,68 @@ async def test_tables_may_grow_until_their_limit_which_rarely_changes(world):
     assert node_of(host).applied(0) - start < 3 * added + 10
 
 
+@notes_test(nodes=1)
+async def test_a_node_gives_up_its_older_snapshot_and_then_its_second_copies_as_the_disk_fills(world):
+    (host,) = world.hosts
+    await call(world, Notes.edit, 0, ROWS, 2)
+    await snapshot(world)
+    snapshots = node_of(host).wal.snapshots
+    size, shared = snapshots.newest(0).size, len(snapshots.newest(0).shared)
+    for free, kept, copies in (100, 2, shared), (5, 1, shared), (1, 1, 0), (4.5, 1, 0), (6, 1, shared):
+        host.free_bytes = int(free * size)
+        await asyncio.sleep(3)
+        assert (len(snapshots.all(0)), len(files(host, ".spare"))) == (kept, copies)
+        assert any("no space for a second copy" in each for each in warnings(host)) == (not copies)
+    await host.crash()
+    await host.start()
+    assert await call(world, Notes.read, 11) == text(11, 2)
+
+
+@notes_test(nodes=1, retention=Retention())
+async def test_a_nearly_full_node_keeps_no_entries_for_others_and_takes_snapshots_sooner(world):
+    (host,) = world.hosts
+    state = node_of(host).replica(0).raft.state
+    host.free_bytes = 3 * node_of(host).wal.snapshots.newest(0).size
+    await asyncio.sleep(3)
+    assert state.log.first == 1
+    host.free_bytes //= 2
+    await asyncio.sleep(3)
+    assert state.log.first == (before := state.snapshot.index) + 1
+    with patch.object(disk_pressure, "_MIN_INTERVAL_BYTES", 1):
+        await call(world, Notes.edit, 0, ROWS, 2)
+        await asyncio.sleep(1)
+    assert state.snapshot.index > before
+
+
+@notes_test(nodes=1)
+async def test_a_restored_single_node_soon_survives_a_damaged_file(old, tmp_path):
+    await back_up_to(SimNodes(old), file := tmp_path / "backup")
+    await old.stop()
+    new = SimulatedCluster(2, nodes=1, machine=Notes, weather=NetworkConditions(), cluster=old.cluster + 1)
+    await restore(file, check_backup(file), [host.disk for host in new.hosts], clock=new.clock)
+    (host,) = new.hosts
+    restored = min(files(host, ".part"))
+    await new.start()
+    await asyncio.sleep(5)
+    await host.crash()
+    damage(host, restored, "flip")
+    await host.start()
+    await assert_is_whole(new)
+    await new.stop()
+
+
+@notes_test(nodes=1)
+async def test_a_snapshot_that_fails_keeps_no_file(world):
+    (host,) = world.hosts
+    before = files(host, ".shared").keys()
+    await call(world, Notes.edit, 0, ROWS, 2)
+    with patch("raftlog.storage.snapshots.writer.commit_snapshot", side_effect=DiskFull("full")) as commit:
+        node_of(host).replica(0).snapshot_schedule.request()
+        await asyncio.sleep(2)
+    assert commit.called
+    assert files(host, ".shared").keys() == before
+
+
 def test_a_backup_does_not_lower_the_limit(tmp_path):
     async def scenario(world):
         (host,), limits = world.hosts, []
@@ -545,10 +664,11 @@ def test_a_backup_does_not_lower_the_limit(tmp_path):
             await asyncio.sleep(2)
             limits.append(space.own_limit)
 
+        await measure()  # the node drops its older snapshot
         await measure()
         await back_up_to(SimNodes(world), tmp_path / "backup")
         await measure()
-        assert space.size < limits[0] == limits[1]
+        assert space.size < limits[1] == limits[2]
 
     with patch.multiple(table_space, MIN_LIMIT=1, RESERVED_BYTES=0):
         _run_notes(scenario, nodes=1)

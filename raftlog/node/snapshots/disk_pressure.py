@@ -1,0 +1,42 @@
+"""`DiskPressure`: how urgently a group with tables must free space, so that it can always apply the next command."""
+
+from typing import Final
+
+_MIN_INTERVAL_BYTES: Final = 1 << 20
+
+
+class DiskPressure:
+    """Compares the free space with what the log and the tables write until the next snapshot frees some.
+
+    Replaced files stay until no snapshot lists them. So a node that is short of space takes snapshots sooner, and
+    keeps only the newest. A nearly full node also gives up second copies, and the entries that it keeps for others.
+    """
+
+    def __init__(self, interval_bytes: int) -> None:
+        """`interval_bytes` is how much is written between two snapshots while there is space."""
+        self._interval_bytes = interval_bytes
+        self._free = self._needed = 0
+
+    def update(self, free: int | None, snapshot_bytes: int) -> None:
+        """Note the free space, if it is known, and the size of the newest snapshot of tables, or 0."""
+        self._free = free or 0
+        self._needed = 0 if free is None else min(3 * self._interval_bytes, 8 * snapshot_bytes)
+
+    @property
+    def is_short(self) -> bool:
+        return self._free < self._needed
+
+    @property
+    def is_nearly_full(self) -> bool:
+        return self._free < self._needed // 4
+
+    def has_space_for(self, size: int) -> bool:
+        """Return whether so many dispensable bytes fit, with a margin for the writes since the last measurement."""
+        return not self._needed or self._free - size >= self._needed // 2
+
+    @property
+    def interval_bytes(self) -> int:
+        """How much the tables may write before the next snapshot."""
+        if not self.is_short:
+            return self._interval_bytes
+        return min(self._interval_bytes, max(_MIN_INTERVAL_BYTES, self._free // 3))
