@@ -532,7 +532,7 @@ class Node:
             if is_copied and (
                 (copy := self.snapshot_to_copy(group)) is None or copy.meta.last.index < covers
             ):
-                schedule.request_copy(newest)
+                schedule.row_exports.request_copy(newest)
         elif not schedule.progress.writing:
             if not self._replicas[group].state.may.compact:
                 schedule.request_export()
@@ -708,7 +708,9 @@ class Node:
         """Return the snapshot for backups and archives: `newest_or_export`, unless that has the files of tables."""
         if (newest := self.newest_or_export(group)) is None:
             return None
-        return self._replicas[group].snapshot_schedule.copy_of(newest) or self._newest_export(group)
+        return self._replicas[group].snapshot_schedule.row_exports.copy_of(newest) or self._newest_export(
+            group
+        )
 
     def _newest_export(self, group: GroupId) -> Manifest | None:
         exports = () if self.is_fenced_or_gone(group) else self.wal.snapshots.exports(group)

@@ -46,7 +46,7 @@ class TableSpace:
         if not (size := self.size):
             return 0
         stored = self._context.wal.snapshots.size_of(self._replica.group)
-        used = max(size, stored) + self._replica.snapshot_schedule.exported_bytes
+        used = max(size, stored) + self._replica.snapshot_schedule.row_exports.written
         return int(size * self._bytes_per_row_byte) - used
 
     @property

@@ -407,7 +407,7 @@ class OperatorService:
         ):
             newest = None
         if is_copied and newest is not None and newest.meta.last.index >= covers:
-            node.replica(group).snapshot_schedule.offered_at = node.clock.monotonic()
+            node.replica(group).snapshot_schedule.row_exports.offered_at = node.clock.monotonic()
         if progress.writing:
             _check_disk(node, group)
         if not accepts_export and newest is not None and newest.meta.last.index >= covers:
@@ -471,7 +471,7 @@ class OperatorService:
             )
         if isinstance(request, ManifestWanted) and (newest := node.newest_or_export(group)) is not None:
             # Under load, a newer snapshot may have followed the one whose export the caller has waited for.
-            offered_at = node.replica(group).snapshot_schedule.offered_at
+            offered_at = node.replica(group).snapshot_schedule.row_exports.offered_at
             is_offered = offered_at is not None and node.clock.monotonic() < offered_at + _OFFER_TIME
             await wait_for_copy(node, (node.snapshot_to_copy(group) if is_offered else None) or newest)
         content = await _read_export(node, group, request) or await self._read_piece(request)

@@ -307,13 +307,13 @@ def _why_no_export(node: Node, group: GroupId) -> str:
     """Return why a caller should ask another node instead of waiting for an export, or ""."""
     if node.disk.poll_hung(group):
         return "its disk hangs, so it cannot export the rows of its tables"
-    return node.replica(group).snapshot_schedule.export_trouble
+    return node.replica(group).snapshot_schedule.row_exports.trouble
 
 
 async def _poll_for_copy(node: Node, snapshot: Manifest) -> Manifest | None:
     schedule = node.replica(snapshot.group).snapshot_schedule
     for _ in range(_EXPORT_POLLS):
-        if (copy := schedule.request_copy(snapshot)) is not None or schedule.export_trouble:
+        if (copy := schedule.row_exports.request_copy(snapshot)) is not None or schedule.row_exports.trouble:
             return copy
         await asyncio.sleep(_EXPORT_POLL_SECONDS)
     return None

@@ -41,15 +41,15 @@ from raftlog.node.snapshots.builders import (
     StatePoint,
     StateTooLarge,
     StateUnconfirmed,
-    export_live_rows,
     snapshot_by_capture,
     snapshot_by_replay,
 )
 from raftlog.node.snapshots.disk_pressure import DiskPressure
 from raftlog.node.snapshots.retention import Retention, SinceSnapshot
+from raftlog.node.snapshots.row_exports import RowExports
 from raftlog.node.snapshots.second_copies import SecondCopies
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
-from raftlog.storage.snapshots import HOLD_TIME, MAX_HELD, Manifest, SnapshotDamaged, SnapshotId
+from raftlog.storage.snapshots import MAX_HELD, Manifest, SnapshotDamaged
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error
@@ -194,13 +194,7 @@ class SnapshotSchedule:
         """Whether only that cost makes the next snapshot due, and whether that was ever so."""
         self._previous_start: Index = 0
         """The last snapshot but one, not counting the early ones, which must not shorten the log."""
-        self._to_export: dict[SnapshotId, Manifest] = {}
-        self._export_not_before: Micros = now
-        self.export_trouble = ""
-        """Why the last export of live rows has failed, until the next one begins."""
-        self._is_exporting_rows = False
-        self.offered_at: Micros | None = None
-        """When a caller was last told that an export is ready for it."""
+        self.row_exports = RowExports(context, group, self.has_table_files)
         self.on_unreadable: Callable[[], None] = lambda: None
         """Called if the files of a snapshot may be damaged."""
         self.problem: str | None = None
@@ -338,64 +332,18 @@ class SnapshotSchedule:
         self._idle.clear()
         return self._make(maker, is_export=True)
 
-    def copy_of(self, manifest: Manifest) -> Manifest | None:
-        """Return what backups and archives get of a snapshot: itself, or an export with only the live rows.
-
-        Return None if that export does not exist.
-        """
-        if not (manifest.shared and self.shares_rows):
-            return manifest
-        exports = self._context.wal.snapshots.exports(self._group)
-        return next(
-            (each for each in exports if (each.meta, each.digest) == (manifest.meta, manifest.digest)), None
-        )
-
-    def request_copy(self, manifest: Manifest) -> Manifest | None:
-        """Return `copy_of` a snapshot, and keep it for a while. If that is None, write the export soon."""
-        copy = self.copy_of(manifest)
-        if copy is None:
-            self._to_export[manifest.id] = manifest
-            self._context.schedule_full_run()
-        if copy is not manifest:
-            self._context.wal.snapshots.record_sent(copy or manifest, self._context.clock.monotonic())
-        return copy
-
-    @property
-    def exported_bytes(self) -> int:
-        """The bytes of the export of live rows that is being written."""
-        return self._written if self._is_exporting_rows else 0
+    def has_table_files(self, manifest: Manifest) -> bool:
+        """Return whether a snapshot of the group shares the files of tables."""
+        return bool(manifest.shared) and self.shares_rows
 
     def begin_copy(self, now: Micros) -> Coroutine[object, object, object] | None:
-        """Start an export that `request_copy` has asked for. Return None if none is due."""
-        while self._to_export and not self._busy and now >= self._export_not_before:
-            source = self._to_export.pop(next(iter(self._to_export)))
-            if self.copy_of(source) is None and self._context.wal.snapshots.find(source.id) is not None:
-                self._busy, self._written, self.export_trouble = True, 0, ""
-                self._idle.clear()
-                return self._make(partial(self._export_live_rows, source), is_export=True, is_copy=True)
-        return None
-
-    async def _export_live_rows(self, source: Manifest) -> Manifest:
-        self._is_exporting_rows = True
-        try:
-            export = await export_live_rows(self._context, source, self._count_bytes)
-        except ExportFailed as reason:
-            self._to_export.pop(source.id, None)
-            if isinstance(reason.__cause__, LocalFailure | SnapshotDamaged):
-                self.on_unreadable()
-            raise
-        finally:
-            self._is_exporting_rows = False
-        self._context.start_background(self._remove_when_unread(export))
-        return export
-
-    async def _remove_when_unread(self, export: Manifest) -> None:
-        """Free an export's space, which a group without further snapshots would keep for ever."""
-        snapshots = self._context.wal.snapshots
-        while export in snapshots.exports(self._group):
-            await asyncio.sleep(HOLD_TIME / 2e6)
-            with suppress(DiskError):  # the next start removes the rest
-                await snapshots.remove_exports(self._group, now=self._context.clock.monotonic())
+        """Start an export of live rows. Return None if none is due."""
+        if self._busy or (source := self.row_exports.pop_due(now)) is None:
+            return None
+        self._busy, self._written = True, 0
+        self._idle.clear()
+        write = partial(self.row_exports.write, source, self._count_bytes)
+        return self._make(write, is_export=True, is_copy=True)
 
     async def _finish_export(self, manifest: Manifest) -> None:
         """Remove the earlier exports that nobody is reading, or all exports if the state is being replaced."""
@@ -692,9 +640,7 @@ class SnapshotSchedule:
             if self._machine is None or traits_of(type(self._applier.machine)).has_costly_snapshots:
                 duration = self._context.clock.monotonic() - started_at
                 factor = (
-                    _SHARED_COOLDOWN_FACTOR
-                    if manifest.shared and self.shares_rows
-                    else _CAPTURE_COOLDOWN_FACTOR
+                    _SHARED_COOLDOWN_FACTOR if self.has_table_files(manifest) else _CAPTURE_COOLDOWN_FACTOR
                 )
                 self._cooldown_until = started_at + factor * duration
             last_entry = manifest.meta.last
@@ -730,9 +676,10 @@ class SnapshotSchedule:
         match reason:
             case ExportFailed():  # snapshots go on, or a backup that keeps trying would let the log grow
                 self._failures += 1
-                self._last_failure = self.export_trouble = str(reason)
-                self._export_not_before = self._context.clock.monotonic() + _RETRY
+                self._last_failure = str(reason)
                 self._on_event(str(reason), {"group": self._group, **WARNING})
+                if isinstance(reason.__cause__, LocalFailure | SnapshotDamaged):
+                    self.on_unreadable()
                 return
             case ReplayDiverged() | SnapshotUnrestorable():
                 self.problem, pause = str(reason), _RETRY_DIFFERENT
@@ -777,7 +724,7 @@ class SnapshotSchedule:
     def _newest_of_tables(self) -> Manifest | None:
         """The newest snapshot, if that shares the files of tables."""
         newest = self._context.wal.snapshots.newest(self._group)
-        return newest if newest is not None and newest.shared and self.shares_rows else None
+        return newest if newest is not None and self.has_table_files(newest) else None
 
     def _measure_pressure(self) -> None:
         if (newest := self._newest_of_tables) is None:

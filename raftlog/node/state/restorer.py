@@ -364,7 +364,7 @@ class StateRestorer:
         snapshots, make = self._context.wal.snapshots, self._apply_queue.applier.class_versions.make
         if (restored := self._context.restored_states.pop((manifest.id, make), None)) is not None:
             return restored
-        has_rows = bool(manifest.shared) and self._snapshot_schedule.shares_rows
+        has_rows = self._snapshot_schedule.has_table_files(manifest)
         is_suspect = self._apply_queue.table_watch.has_just_failed
 
         def rebuild(pieces: Iterable[bytes | SharedFile]) -> RestoredState:

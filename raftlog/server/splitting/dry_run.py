@@ -88,7 +88,7 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
             copier.close_workspace(workspace)
     except LocalFailure as error:
         raise CallRefused(
-            Code.UNAVAILABLE, f"{name} cannot be copied: {error}: check the node's disk"
+            Code.FAILED_PRECONDITION, f"{name} cannot be copied: {error}: check the node's disk"
         ) from None
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the machine's own code
         return DividedParent(name=name, problem=describe_error(error))

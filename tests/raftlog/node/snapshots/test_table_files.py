@@ -29,7 +29,7 @@ from raftlog.node.applying import table_watch
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.takeover_check import TakeoverCheck
 from raftlog.node.replay.file_readers import read_snapshot
-from raftlog.node.snapshots import disk_pressure, schedule
+from raftlog.node.snapshots import disk_pressure, row_exports
 from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
@@ -297,13 +297,13 @@ def test_a_backup_has_only_the_live_rows_while_an_old_fault_forbids_snapshots(tm
 
 
 def slow_exports(seconds):
-    export = schedule.export_live_rows
+    export = row_exports.export_live_rows
 
     async def delayed(*arguments):
         await asyncio.sleep(seconds)
         return await export(*arguments)
 
-    return patch.object(schedule, "export_live_rows", delayed)
+    return patch.object(row_exports, "export_live_rows", delayed)
 
 
 @pytest.mark.parametrize("seconds", [0, 100])
@@ -345,7 +345,7 @@ def test_an_archive_waits_for_the_exports_of_new_shards_and_keeps_no_dead_row(tm
 @notes_test(nodes=1, retention=Retention(entries=10, keep_entries=1))
 async def test_failing_exports_do_not_delay_snapshots(world):
     state = node_of(world.hosts[0]).replica(0).raft.state
-    with patch.object(schedule, "export_live_rows", side_effect=ExportFailed("no space")) as export:
+    with patch.object(row_exports, "export_live_rows", side_effect=ExportFailed("no space")) as export:
         for id in range(30):
             with pytest.raises(Exception, match="no space"):
                 await SimNodes(world).manifest("h1:2", 0)
