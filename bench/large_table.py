@@ -37,7 +37,20 @@ from raftlog.core.ids import META_GROUP
 _PAGE: Final = 20_000
 _ROW_BYTES: Final = 108
 _BATCH: Final = 500
-STEPS: Final = ("calls", "snapshot", "restart", "disk", "deployment", "field", "wipe", "split")
+_BUSY_RATE: Final = 2000
+"""The further writes a second in the step `busy`."""
+STEPS: Final = (
+    "calls",
+    "snapshot",
+    "restart",
+    "disk",
+    "deployment",
+    "cold",
+    "busy",
+    "field",
+    "wipe",
+    "split",
+)
 
 
 class Result(msgspec.Struct):
@@ -50,13 +63,12 @@ class Result(msgspec.Struct):
 class Cluster(Store):
     """Three nodes with a table. Each step returns its figures."""
 
-    def __init__(
-        self, directory: pathlib.Path, checkout: pathlib.Path, container: str, *, is_cold: bool
-    ) -> None:
+    def __init__(self, directory: pathlib.Path, checkout: pathlib.Path, container: str, rounds: int) -> None:
         super().__init__(directory, container, 3, checkout)
         self.entries = self.verified_rows = 0
         self._directory = directory
-        self._is_cold = is_cold
+        self._rounds = rounds
+        self._is_cold = False
 
     async def calls(self) -> dict[str, float]:
         return {
@@ -76,21 +88,25 @@ class Cluster(Store):
 
     async def restart_after_updates(self) -> dict[str, float]:
         await self._update(min(60_000, self.entries))
-        self.nodes.kill_node(address := await self._follower())
-        self._drop_cache()
-        began = time.monotonic()
-        self.nodes.restart(address)
-        async with Operator() as operator, Client([address], follow=False, deadline=PATIENCE) as client:
-            await wait_for_status(operator, address, is_ready, PATIENCE)
-            await client.call(self.machine.pay, 0)
-            self.amounts[0] += 1
-        return {
-            "a restart after 60,000 updates, processor s": family_use(self.nodes.pid_of(address))[0],
-            "that restart, s": time.monotonic() - began,
-        }
+        processor, seconds = await self._restart_follower()
+        return {"a restart after 60,000 updates, processor s": processor, "that restart, s": seconds}
 
     async def deployment(self) -> dict[str, float]:
-        return {"longest wait in a deployment, s": await self._deploy()}
+        return await self._deploy_and_restart("")
+
+    async def cold(self) -> dict[str, float]:
+        """Drop the nodes' files from the operating system's cache before each start."""
+        self._is_cold = True
+        figures = await self._deploy_and_restart(" with a cold cache")
+        self._is_cold = False
+        return figures
+
+    async def busy(self) -> dict[str, float]:
+        async with asyncio.TaskGroup() as tasks:
+            load = tasks.create_task(self._load())
+            figures = await self._deploy_and_restart(f" under {_BUSY_RATE:,} writes a second")
+            load.cancel()
+        return figures
 
     async def field(self) -> dict[str, float]:
         self.fields += f"    added_{self.entries}: int = 0\n"
@@ -131,9 +147,28 @@ class Cluster(Store):
                 await asyncio.sleep(1)
         return {"longest wait in a split, s": writers.latencies(0)[-1]}
 
+    async def _deploy_and_restart(self, condition: str) -> dict[str, float]:
+        waits = [await self._deploy() for _ in range(self._rounds)]
+        restarts = [(await self._restart_follower())[1] for _ in range(self._rounds)]
+        return {
+            f"longest wait in a deployment{condition}, s": median(waits),
+            f"a restart{condition}, s": median(restarts),
+        }
+
+    async def _restart_follower(self) -> tuple[float, float]:
+        """Kill a follower, and return the processor time and the time from its start to its first write."""
+        self.nodes.kill_node(address := await self._follower())
+        self._drop_cache()
+        began = time.monotonic()
+        self.nodes.restart(address)
+        async with Operator() as operator, Client([address], follow=False, deadline=PATIENCE) as client:
+            await wait_for_status(operator, address, is_ready, PATIENCE)
+            await client.call(self.machine.touch, f"row-{0:010}")
+        return family_use(self.nodes.pid_of(address))[0], time.monotonic() - began
+
     async def _deploy(self) -> float:
         wait = await self.restart(self.entries, changes_code=True)
-        click.echo("\n".join(wait.timeline), err=True)
+        click.echo("\n".join([*wait.timeline, f"{wait.seconds:6.3f} the write returns"]), err=True)
         return wait.seconds
 
     def _writer(self, client: Client, entries: int) -> Callable[[int], Awaitable[object]]:
@@ -143,11 +178,11 @@ class Cluster(Store):
         self._drop_cache()
         return await super()._restart_node(operator, address)
 
-    async def load(self, rate: int) -> None:
-        """Change so many rows a second, until cancelled."""
+    async def _load(self) -> None:
+        """Change `_BUSY_RATE` rows a second, until cancelled."""
         async with Client(self.nodes.addresses, deadline=PATIENCE) as client:
-            while rate:
-                keys = [(f"row-{self.rng.randrange(self.entries):010}",) for _ in range(max(1, rate // 20))]
+            while True:
+                keys = [(f"row-{self.rng.randrange(self.entries):010}",) for _ in range(_BUSY_RATE // 20)]
                 await asyncio.gather(client.call_many(self.machine.touch, keys), asyncio.sleep(0.05))
 
     async def _update(self, count: int) -> None:
@@ -177,7 +212,7 @@ class Cluster(Store):
 
 
 async def measure(
-    clusters: Sequence[Cluster], entries: int, steps: Sequence[str], rate: int, bar: ProgressBar
+    clusters: Sequence[Cluster], entries: int, steps: Sequence[str], bar: ProgressBar
 ) -> Result:
     """Take each step on one cluster directly after the other. Raises `ClickException` if a write is lost or doubled."""
     result, watchers = Result(), [asyncio.create_task(cluster.watch_memory()) for cluster in clusters]
@@ -188,9 +223,7 @@ async def measure(
     for step in steps:
         bar.advance(step)
         for cluster in clusters:
-            load = asyncio.create_task(cluster.load(rate if step in ("deployment", "field", "split") else 0))
             figures = await getattr(cluster, "restart_after_updates" if step == "restart" else step)()
-            load.cancel()
             click.echo(msgspec.json.encode(figures), err=True)  # a later step may fail
             for name, value in figures.items():
                 result.figures.setdefault(name, []).append(value)
@@ -211,10 +244,10 @@ async def measure(
 @click.option("--only", type=click.Choice(STEPS), multiple=True, help="Take only these steps.")
 @click.option("--dict", "is_dict", is_flag=True, help="Keep the rows in a dict. The step wipe needs a table.")
 @click.option(
-    "--cold", "is_cold", is_flag=True, help="Drop the nodes' files from the cache before each restart."
-)
-@click.option(
-    "--rate", type=click.IntRange(0), default=0, help="Further writes a second in deployments and the split."
+    "--rounds",
+    type=click.IntRange(1),
+    default=1,
+    help="Report the median of so many deployments and restarts.",
 )
 @directory_option
 @json_option
@@ -224,14 +257,13 @@ def main(
     against: pathlib.Path | None,
     only: tuple[str, ...],
     is_dict: bool,
-    is_cold: bool,
-    rate: int,
+    rounds: int,
     place: pathlib.Path | None,
     wants_json: bool,
 ) -> None:
     """Fill a Table on three nodes, and measure calls, a snapshot, a restart, deployments, a new node and a split.
 
-    Ten million entries need about 15 GB of disk.
+    Ten million entries need about 15 GB of disk. The nodes inherit a limit of memory, such as `ulimit -d 524288`.
     """
     checkouts, steps = [HERE, *filter(None, [against])], [step for step in STEPS if step in (only or STEPS)]
     with ProgressBar() as bar, ExitStack() as stack:
@@ -240,13 +272,13 @@ def main(
                 stack.enter_context(scratch_directory(place)),
                 each,
                 "dict" if is_dict else "Table",
-                is_cold=is_cold,
+                rounds,
             )
             for each in checkouts
         ]
         for cluster in clusters:
             stack.enter_context(cluster.nodes)
-        result = uvloop.run(measure(clusters, entries, steps, rate, bar))
+        result = uvloop.run(measure(clusters, entries, steps, bar))
     shown = table(f"{entries:,} rows", [""], ["here", "there", "ratio"] if against else ["here"])
     for name, values in result.figures.items():
         ratio = [values[0] / values[1]] if against else []

@@ -22,13 +22,19 @@ _STAGES = {
 """What a standby at each stage does with its code."""
 
 
-class Standby(msgspec.Struct, frozen=True, kw_only=True):
+class Standby(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A node whose code is not in force in a group."""
 
     node: str
     code: str
     stage: str
     """`preparing`, `ready`, `outdated` or `failed`."""
+    progress: str = ""
+    """How much of a table the node has converted, while it prepares."""
+
+    def __str__(self) -> str:
+        converted = self.progress and f", and has converted {self.progress}"
+        return f"{self.node} {_STAGES.get(self.stage, 'stands by with')} {self.code}{converted}"
 
 
 class GroupCode(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,12 +105,7 @@ def describe_codes(codes: Iterable[GroupCode], total: int) -> Iterator[str]:
 
 def deployment_warnings(codes: Sequence[GroupCode], total: int) -> list[str]:
     """Name the nodes with other code, and say what each deployment waits for. The cluster has `total` groups."""
-    standbys = {
-        code.machine: [
-            f"{each.node} {_STAGES.get(each.stage, 'stands by with')} {each.code}" for each in code.standbys
-        ]
-        for code in codes
-    }
+    standbys = {code.machine: list(map(str, code.standbys)) for code in codes}
     waits = {code.machine: [f"the deployment waits for {code.waits_for}"] for code in codes if code.waits_for}
     return [*merge_messages(standbys, total), *merge_messages(waits, total)]
 
@@ -115,7 +116,12 @@ def _code_of(view: GroupView) -> GroupCode | None:
     if (newest := max(reports, key=lambda report: report.since, default=None)) is None:
         return None
     standbys = [
-        Standby(node=node.name, code=status.deployment.own, stage=status.deployment.stage)
+        Standby(
+            node=node.name,
+            code=status.deployment.own,
+            stage=status.deployment.stage,
+            progress=status.deployment.progress,
+        )
         for node, status in view.replicas
         if is_standby(status)
     ]

@@ -315,6 +315,8 @@ class CodeStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The name of the node's `Stage`, in lower case."""
     waits_for: str
     """What keeps a deployment from finishing. Only the leader knows."""
+    progress: str = ""
+    """How much of a table a standby has converted, while that goes on."""
 
 
 def format_names(names: Collection[str], limit: int = 5) -> str:

@@ -266,6 +266,7 @@ class Node:
         self._background_tasks: Tasks = {}
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
         self._replicas = Replicas()
+        wal.yield_space(self._why_tables_need_space)
         self._drain = Drain(self, self._replicas, self.transfer, on_event)
         self._followers: dict[GroupId, PlacementFollower] = {}
         self._shards: dict[GroupId, tuple[int, int]] = {}
@@ -722,6 +723,11 @@ class Node:
         """Return the bytes of each replica's tables, and the free disk space that those need."""
         spaces = (replica.deployer.table_space for replica in self._replicas.values())
         return [(space.size, space.needed_bytes) for space in spaces]
+
+    def _why_tables_need_space(self) -> str:
+        """A log that took all freed space would keep the tables from ever catching up, and so from freeing more."""
+        is_starved = any(replica.deployer.table_space.is_starved for replica in self._replicas.values())
+        return "the remaining space is needed to apply the log: free some; nothing is lost" * is_starved
 
     def count_crossings(self) -> int:
         """Return how many groups that this node leads hold their commands for a switch of code."""

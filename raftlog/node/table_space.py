@@ -50,6 +50,17 @@ class TableSpace:
         return int(size * self._bytes_per_row_byte) - used
 
     @property
+    def is_starved(self) -> bool:
+        """Whether the tables have failed on a disk that is short of space, and have not caught up with the log."""
+        queue = self._replica.apply_queue
+        is_behind = queue.awaits_state or queue.applied < queue.target_index
+        return (
+            is_behind
+            and queue.table_watch.has_just_failed
+            and self._replica.snapshot_schedule.pressure.is_short
+        )
+
+    @property
     def _bytes_per_row_byte(self) -> float:
         return 4 if self._replica.snapshot_schedule.second_copies.are_wanted else 2.5
 

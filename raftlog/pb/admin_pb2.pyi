@@ -2386,6 +2386,7 @@ class CodeStatus(_message.Message):
     OWN_FIELD_NUMBER: _builtins.int
     STAGE_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
     in_force: _builtins.str
     """the class and its fingerprint; empty: the log names no code"""
     since: _builtins.int
@@ -2398,6 +2399,8 @@ class CodeStatus(_message.Message):
     """runs, preparing, ready, outdated or failed"""
     waits_for: _builtins.str
     """from the leader: what keeps a deployment from finishing"""
+    progress: _builtins.str
+    """from a standby that converts a table: the share that is done, as in "30% of the table orders" """
     @_builtins.property
     def per_host(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the modules whose constants differ between hosts"""
@@ -2412,10 +2415,11 @@ class CodeStatus(_message.Message):
         own: _builtins.str = ...,
         stage: _builtins.str = ...,
         waits_for: _builtins.str = ...,
+        progress: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_force", b"in_force", "own", b"own", "per_host", b"per_host", "since", b"since", "since_time", b"since_time", "stage", b"stage", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["in_force", b"in_force", "own", b"own", "per_host", b"per_host", "progress", b"progress", "since", b"since", "since_time", b"since_time", "stage", b"stage", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

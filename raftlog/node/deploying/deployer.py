@@ -374,9 +374,10 @@ class Deployer:
         elif problem := self.problem:
             yield Condition(Notice.DEPLOYMENT_WAITS, problem)
         if self.standby is not None:
+            converted = (progress := self.standby.progress) and f"; it has converted {progress}"
             yield Condition(
                 Problem.CODE_NOT_IN_FORCE,
-                f"its code is not in force, so it only votes and stores entries{self.standby.progress}",
+                f"its code is not in force, so it only votes and stores entries{converted}",
             )
         elif changes := self._cause_of_divergence:
             yield Condition(
@@ -429,6 +430,7 @@ class Deployer:
             own=f"{own} with changes in {changed}" if changed else str(own),
             stage=self.stage.name.lower(),
             waits_for="" if self.switching is None else self.switching.waits_for,
+            progress=self.standby.progress if self.standby and self.stage is Stage.PREPARING else "",
         )
 
     # -- inputs

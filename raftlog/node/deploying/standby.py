@@ -233,10 +233,9 @@ class Standby:
 
     @property
     def progress(self) -> str:
-        """A clause about the conversion of a table that is running, or ""."""
-        if (converted := self._takeover.converted) is None:
-            return ""
-        return f"; it has converted {converted[1]:.0%} of the table {converted[0]}"
+        """How much the running conversion of a table has done, or ""."""
+        converted = self._takeover.converted
+        return "" if converted is None else f"{converted[1]:.0%} of the table {converted[0]}"
 
     @property
     def problem(self) -> str:

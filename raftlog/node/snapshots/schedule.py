@@ -186,8 +186,8 @@ class SnapshotSchedule:
             traits_of(each).shares_own_files for each in lineage
         )
         """Whether any files in the group's snapshots are those of tables."""
-        self._pressure = DiskPressure(retention.bytes)
-        self.second_copies = SecondCopies(context, group, raft, on_event, self._pressure)
+        self.pressure = DiskPressure(retention.bytes)
+        self.second_copies = SecondCopies(context, group, raft, on_event, self.pressure)
         self._replay_cost = 0
         """The state's `replay_cost` at the last snapshot."""
         self._is_early = self._has_been_early = False
@@ -421,7 +421,7 @@ class SnapshotSchedule:
         # A short entry may change many rows, and each change of a row writes a whole record.
         cost = access_to(self._applier.machine).replay_cost - self._replay_cost
         self._is_early = (
-            cost >= self._pressure.interval_bytes
+            cost >= self.pressure.interval_bytes
             and self._raft.state.membership.versions.level >= SHARES_TABLES
         )
         return self._is_early
@@ -728,14 +728,14 @@ class SnapshotSchedule:
 
     def _measure_pressure(self) -> None:
         if (newest := self._newest_of_tables) is None:
-            self._pressure.update(None, 0)
+            self.pressure.update(None, 0)
         else:
-            self._pressure.update(self._context.free_bytes(), newest.size)
+            self.pressure.update(self._context.free_bytes(), newest.size)
 
     async def follow_free_space(self) -> None:
         """Drop what is dispensable if the disk is short of space for tables. Call this every second."""
         self._measure_pressure()
-        if self._pressure.is_short:
+        if self.pressure.is_short:
             await self.compact()
             self._context.schedule_full_run()
 
@@ -746,7 +746,7 @@ class SnapshotSchedule:
 
     @property
     def _keep_count(self) -> int:
-        return 1 if self._is_too_full or self._pressure.is_short else KEPT_SNAPSHOTS
+        return 1 if self._is_too_full or self.pressure.is_short else KEPT_SNAPSHOTS
 
     async def _compact(self) -> bool:
         """Drop old snapshots and compact the log. Return whether any entries could be dropped."""
@@ -817,7 +817,7 @@ class SnapshotSchedule:
         base = wal.recovered(group).base.last.index
         newest, oldest_kept = snapshots[-1].meta.last.index, snapshots[-keep_count].meta.last.index
         # While there is space, also keep the entries that followers and archives may need.
-        if wal.size < retention.most_bytes and not wal.full and not self._pressure.is_nearly_full:
+        if wal.size < retention.most_bytes and not wal.full and not self.pressure.is_nearly_full:
             count = min(retention.keep_entries, wal.entries_within(group, newest, retention.keep_bytes))
             target = newest - count
             if target < oldest_kept:

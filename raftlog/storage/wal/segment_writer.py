@@ -223,6 +223,8 @@ class NextSegment:
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._allocation_error: DiskError | None = None
+        self.why_reserved: Callable[[], str] = lambda: ""
+        """Returns why the free space is needed for something else than a spare segment, or ""."""
 
     @property
     def ready(self) -> bool:
@@ -254,6 +256,9 @@ class NextSegment:
 
     async def try_allocate(self, current: SegmentHeader) -> None:
         """Allocate a spare segment if there is none. A DiskError is stored instead of raised."""
+        if not self._spares and (reason := self.why_reserved()):
+            self._allocation_error = DiskFull(reason)
+            return
         try:
             await self._ensure(current, 0)
         except DiskError:

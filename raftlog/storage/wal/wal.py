@@ -472,6 +472,10 @@ class Wal:
         """For tests: mark the log as full until it allocates a segment. Return False if the log is busy."""
         return not self._writer.busy and self._next_segment.forget(DiskFull("No space left on device"))
 
+    def yield_space(self, why: Callable[[], str]) -> None:
+        """Count the disk as full, instead of allocating the next segment, whenever `why` returns a reason."""
+        self._next_segment.why_reserved = why
+
     async def make_room(self) -> bool:
         """Retry allocating the next segment, and return whether it now exists. May run concurrently with an append."""
         await self._next_segment.wait_for_allocation()

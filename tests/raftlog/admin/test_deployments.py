@@ -56,6 +56,14 @@ def test_many_shards_take_one_line_with_the_last_switch():
     assert why_not_in_force(answers.values()) == ""
 
 
+def test_a_standby_says_how_much_it_has_converted():
+    answers = deploying({"n3": "preparing"})
+    answers["host:3"].groups[0].deployment.progress = "30% of the table orders"
+    assert list(cluster_warnings(answers)) == [
+        f"n3 rehearses taking over the state with {NEW}, and has converted 30% of the table orders"
+    ]
+
+
 def test_standbys_are_named_once_and_are_no_divergence():
     answers = deploying({"n2": "ready", "n3": "preparing"}, groups=9, waits_for="n3 to rehearse")
     assert cluster_problem(answers) is None

@@ -76,6 +76,7 @@ NODE = NodeStatus(
             own="a:A (2)",
             stage="ready",
             waits_for="n2",
+            progress="1% of the table a",
         )
     },
     machines=(

@@ -1,7 +1,9 @@
 """Snapshots share the files of tables: what that costs, what copies hold, and what happens to damaged files."""
 
 import asyncio
+import errno
 from datetime import timedelta
+from functools import partialmethod
 from hashlib import shake_128
 from itertools import count
 from typing import Annotated
@@ -21,6 +23,7 @@ from raftlog.core.membership_change import AddLearner
 from raftlog.core.versions import SHARES_TABLES
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.atomic import derived_rows
+from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.dividing.children import Division
 from raftlog.machine.saving.stream_format import StreamReader
@@ -210,7 +213,9 @@ async def test_a_node_is_ready_only_after_a_round_with_the_writes_during_its_con
         taken = await take_over(check, pieces, is_rehearsal=is_rehearsal)
         rounds.append(taken.state.at.index)
         if len(rounds) == 1:
+            check.converted = "notes", 0.3
             await asyncio.sleep(1)
+            assert deployer_of(canary).status.progress == "30% of the table notes"
             for id in range(30):
                 await call(world, Notes.edit, id, 1, 2)
             rounds.append(node_of(leader_of(world)).applied(0))
@@ -218,7 +223,7 @@ async def test_a_node_is_ready_only_after_a_round_with_the_writes_during_its_con
         return taken
 
     with patch.object(TakeoverCheck, "restore", slowly):
-        await restart(world, new, follower_of(world))
+        await restart(world, new, canary := follower_of(world))
     first, written, second, *_ = rounds
     assert first < written <= second
 
@@ -622,6 +627,27 @@ async def test_a_nearly_full_node_keeps_no_entries_for_others_and_takes_snapshot
         await call(world, Notes.edit, 0, ROWS, 2)
         await asyncio.sleep(1)
     assert state.snapshot.index > before
+
+
+@notes_test()
+async def test_the_log_leaves_the_last_space_to_tables_that_have_to_catch_up(world):
+    host = follower_of(world)
+    host.free_bytes, queue = 1000, node_of(host).replica(0).apply_queue
+    with patch.object(RecordFile, "append", partialmethod(fail_in, RecordFile.append, node_of(host).scratch)):
+        await call(world, Notes.edit, 0, ROWS, 2)
+        for id in range(500):
+            await call(world, Notes.edit, id % ROWS, 1, 2)
+            if node_of(host).wal.full:
+                break
+        assert "needed to apply the log" in str(node_of(host).wal.allocation_error)
+    await until(lambda: not node_of(host).wal.full and queue.applied == node_of(leader_of(world)).applied(0))
+    await wait_for_equal_states(world)
+
+
+def fail_in(file, append, folder, data):
+    if file._folder == folder:
+        raise OSError(errno.ENOSPC, "No space left on device")
+    return append(file, data)
 
 
 @notes_test(nodes=1)
