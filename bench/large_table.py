@@ -35,7 +35,8 @@ from raftlog.admin.splits import split_machine
 from raftlog.core.ids import META_GROUP
 
 _PAGE: Final = 20_000
-_ROW_BYTES: Final = 108
+_ROW_BYTES: Final = 121
+"""The bytes of a key and its row, as `raftlog status` counts them."""
 _BATCH: Final = 500
 _BUSY_RATE: Final = 2000
 """The further writes a second in the step `busy`."""

@@ -15,6 +15,8 @@ Piece = TypeVar("Piece")
 
 _is_feeding = ContextVar("is_feeding", default=False)
 """Whether the current task produces pieces for which a worker thread waits."""
+_MAX_LIGHT_PIECES = 64
+"""How many pieces that take hardly any memory count as one."""
 
 
 class Offload(Protocol):
@@ -61,6 +63,11 @@ class Threads(Generic[T]):
             _is_feeding.set(False)
 
 
+def _is_light(piece: object) -> bool:
+    """Return whether a piece is a few bytes or a file on disk. Waiting for each would slow a table's many files."""
+    return len(piece) < 256 if isinstance(piece, bytes) else getattr(piece, "path", None) is not None
+
+
 class ThreadOffload:
     """The `Offload` of real nodes."""
 
@@ -76,27 +83,32 @@ class ThreadOffload:
         return await asyncio.get_running_loop().run_in_executor(self._threads.choose(), work)
 
     async def feed(self, pieces: AsyncIterator[Piece], consume: Callable[[Iterable[Piece]], T]) -> T:
-        pending: queue.Queue[Piece | BaseException | None] = queue.Queue()
+        pending: queue.Queue[tuple[Piece, bool] | BaseException | None] = queue.Queue()
         free_slots = asyncio.Semaphore(2)
         loop = asyncio.get_running_loop()
 
         # Runs in the worker thread, which blocks while the event loop fetches the next piece.
         def arriving() -> Iterator[Piece]:
-            while (piece := pending.get()) is not None:
-                if isinstance(piece, BaseException):
-                    raise piece
+            while (item := pending.get()) is not None:
+                if isinstance(item, BaseException):
+                    raise item
+                piece, has_slot = item
                 yield piece
-                loop.call_soon_threadsafe(free_slots.release)
+                if has_slot:
+                    loop.call_soon_threadsafe(free_slots.release)
 
         consumer = loop.run_in_executor(self._threads.worker, lambda: consume(arriving()))
         failure: BaseException | None = None
+        light_pieces = 0
         try:
             with self._threads.feeding():
                 async for piece in pieces:
-                    await self._wait_for_consumer(free_slots, consumer)
+                    if takes_slot := light_pieces == _MAX_LIGHT_PIECES or not _is_light(piece):
+                        await self._wait_for_consumer(free_slots, consumer)
+                    light_pieces = 0 if takes_slot else light_pieces + 1
                     if consumer.done():
                         break
-                    pending.put(piece)
+                    pending.put((piece, takes_slot))
         except BaseException as error:
             failure = error
             raise

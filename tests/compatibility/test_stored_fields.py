@@ -27,7 +27,7 @@ STORED = """
     raftlog.machine.builtin.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
     raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
     raftlog.machine.atomic.table_stream:TableHead raftlog.machine.atomic.table_stream:_SavedIndex
-    raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:Record
+    raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:Record raftlog.machine.atomic.index_base:Slots
     raftlog.server.splitting.trials:_Stored
     raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries

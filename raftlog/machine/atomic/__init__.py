@@ -13,6 +13,6 @@
 - `unstored`: the rules for attributes that are no fields.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
 - `rows`, `record_index`, `record_file`: a table's encoded rows, where their records are, and the files that hold those.
-- `table_stream`: the chunks of a snapshot with tables.
+- `table_stream`, `index_base`: the chunks of a snapshot with tables, and the part of an index that snapshots share.
 - `derived_rows`: a converted or divided table, which is built ahead of time and then kept up to date.
 """

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 
 from xxhash import xxh3_64_intdigest, xxh32_intdigest
 
+from raftlog.machine.atomic.index_base import SLOT_BYTES, IndexBase
 from raftlog.machine.atomic.record_file import RecordFile, TableFiles
 from raftlog.machine.local_failure import LocalFailure
 
@@ -25,6 +26,7 @@ _MOVED_FACTOR: Final = 4
 """The max bytes that a write moves, for each byte that it has written or made dead."""
 _SLOT: Final = struct.Struct("<IIIQ")
 """A record's file, offset, length and checksum."""
+assert _SLOT.size == SLOT_BYTES
 _ID: Final = struct.Struct("<I")
 _COMPARED_SLOTS: Final = 16
 
@@ -41,10 +43,12 @@ class Index:
     files: dict[int, RecordFile] = field(default_factory=dict)
     live: dict[int, int] = field(default_factory=dict)
     """The bytes of each file that the slots refer to."""
+    bases: list[IndexBase] = field(default_factory=list)
+    """At most one base. Copies share the list, so that later snapshots find the base that a view's has written."""
     readers: "weakref.WeakSet[object]" = field(default_factory=weakref.WeakSet)
 
     def copy(self) -> "Index":
-        return Index(self.starts.copy(), self.slots.copy(), self.files.copy(), self.live.copy())
+        return Index(self.starts.copy(), self.slots.copy(), self.files.copy(), self.live.copy(), self.bases)
 
     def find(self, key: bytes, owner: TableFiles, *, before: bool = False) -> bytes:
         """Return the body of the last record that starts at or `before` a key. Raises LocalFailure."""
@@ -93,6 +97,7 @@ class Records:
     def clear(self) -> None:
         if not self.index.readers:
             self.index.files.clear()  # the frames of an exception may keep the index
+            self.index.bases.clear()
         self.index = Index()
         self._open = 0
         """The id of the last file that got records."""
@@ -104,6 +109,7 @@ class Records:
         index = index.copy()
         try:
             index.files = {id: file.in_folder(self._owner.folder) for id, file in index.files.items()}
+            index.bases = [base.in_folder(self._owner.folder) for base in index.bases.copy()]
         except OSError as error:
             raise self._owner.fail(error) from error
         self.clear()

@@ -6,7 +6,8 @@
 
 A record is [start, stop, size, [key, ...], [value, ...]]. In format 1, a table's rows are any number of chunks
 [rows, [start, ...], [record, ...]], and equal states give equal chunks. In format 2, they are one chunk `_SavedIndex`,
-followed by the table's files. Those differ between replicas, and also hold rows that were changed or removed.
+followed by the files of the index's base and of the rows. Those differ between replicas, and also hold rows that were
+changed or removed.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -15,7 +16,9 @@ from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
 
+from raftlog.machine.atomic import index_base
 from raftlog.machine.atomic.conversion import encode_as_dict
+from raftlog.machine.atomic.index_base import IndexBase, Run, Slots
 from raftlog.machine.atomic.record_file import RecordFile, TableFiles
 from raftlog.machine.atomic.record_index import Index
 from raftlog.machine.atomic.rows import Batch, Packed, Record, Rows, RowsView, Totals, pack
@@ -40,10 +43,13 @@ class _SavedIndex(msgspec.Struct, array_like=True):
     live: list[tuple[int, int]]
     """The id and the live bytes of each file that follows."""
     starts: list[bytes]
-    slots: bytearray
+    slots: bytes
+    """With `starts`, the records that the base lacks."""
     changed: list[Record]
     """The records that replace the stored records in their ranges."""
     removed: list[bytes]
+    base: tuple[bytes, int, list[Run]] | None = None
+    """The checksum of an `IndexBase`, the number of its files, and how to join it with the other records."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -66,6 +72,11 @@ class SavedRows(Iterator[Batch]):
     @property
     def is_in_files(self) -> bool:
         return isinstance(self._rows, RowsView)
+
+    @property
+    def index_content(self) -> object:
+        """An object that, for as long as it is kept, saves later snapshots from decoding the same base again."""
+        return [base.content for base in self._rows.index.bases] if isinstance(self._rows, RowsView) else None
 
     def load_into(self, rows: Rows) -> None:
         """Replace `rows` with these rows, without decoding any."""
@@ -101,20 +112,50 @@ def write_files(
     yield attributes
     for rows in tables:
         index = rows.index
-        yield _encode(
-            _SavedIndex(list(index.live.items()), index.starts, index.slots, rows.changed, rows.removed)
-        )
+        saved = _SavedIndex(list(index.live.items()), index.starts, b"", rows.changed, rows.removed)
+        if (found := _base_of(rows)) is None:
+            yield _encode(msgspec.structs.replace(saved, slots=bytes(index.slots)))
+        else:
+            base, own, runs = found
+            saved.starts, saved.slots, saved.base = (
+                own.starts,
+                own.slots,
+                (base.checksum, len(base.files), runs),
+            )
+            yield _encode(saved)
+            yield from _share(rows, base.files)
         yield from share_files(rows)
+
+
+def _base_of(rows: RowsView) -> tuple[IndexBase, Slots, list[Run]] | None:
+    """Return a base that is close to a view's index, and the differences. None if the index is to be saved whole."""
+    index = rows.index
+    if len(index.starts) < index_base.MIN_RECORDS:
+        index.bases.clear()
+        return None
+    for base in index.bases.copy():
+        if (differences := base.differences(index.starts, index.slots)) is not None:
+            return base, *differences
+    try:
+        base = IndexBase.write(index.starts, index.slots, rows.files.folder)
+    except OSError:  # a full disk fails the snapshot, which is better than failing the tables
+        return None
+    index.bases[:] = [base]
+    return base, Slots([], b""), [Run(0, 0, len(index.starts))]
 
 
 def share_files(rows: RowsView) -> Iterator[SharedFile]:
     """Yield the files of a view. This costs time only for those that were never shared. Raises LocalFailure."""
-    for id in rows.index.live:
+    return _share(rows, map(rows.index.files.__getitem__, rows.index.live))
+
+
+def _share(rows: RowsView, files: Iterable[RecordFile]) -> Iterator[SharedFile]:
+    for file in files:
         try:
-            file = rows.index.files[id].share()
+            shared = file.share()
         except OSError as error:
             raise rows.files.fail(error) from error
-        yield file
+        yield shared
 
 
 def read_saved(chunks: Chunks) -> Saved:
@@ -152,10 +193,19 @@ def read_saved(chunks: Chunks) -> Saved:
 
 
 def _read_view(totals: Totals, saved: _SavedIndex, chunks: Iterator[bytes | SharedFile]) -> RowsView:
-    live = dict(saved.live)
-    shared = (each for each in islice(chunks, len(live)) if isinstance(each, SharedFile))
-    index = Index(saved.starts, saved.slots, dict(zip(live, map(RecordFile.of, shared), strict=True)), live)
-    return RowsView(TableFiles(), index, totals, saved.changed, saved.removed)
+    def next_files(count: int) -> list[RecordFile]:
+        return [RecordFile.of(each) for each in islice(chunks, count) if isinstance(each, SharedFile)]
+
+    owner, index = TableFiles(), Index(saved.starts, bytearray(saved.slots), live=dict(saved.live))
+    if saved.base is not None:
+        checksum, count, runs = saved.base
+        try:
+            index.bases.append(base := IndexBase.read(checksum, next_files(count)))
+        except OSError as error:
+            raise owner.fail(error) from error
+        index.starts, index.slots = base.join(Slots(saved.starts, saved.slots), runs)
+    index.files = dict(zip(index.live, next_files(len(index.live)), strict=True))
+    return RowsView(owner, index, totals, saved.changed, saved.removed)
 
 
 def with_only_live_rows(chunks: Chunks) -> Iterator[bytes]:

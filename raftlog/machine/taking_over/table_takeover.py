@@ -37,6 +37,7 @@ class TableTakeover:
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self._rehearsed: dict[str, DerivedRows] = {}
+        self._index_contents: dict[str, object] = {}
 
     def load(
         self,
@@ -66,6 +67,7 @@ class TableTakeover:
             load = partial(Rows.load, batches=batches)
         else:
             head, load = saved[0], saved[1].load_into
+            self._index_contents[name] = saved[1].index_content
             if not needs_conversion(table.type, head.signature) and not checks.has_changed_meaning(name):
                 load(table.rows)
                 return

@@ -39,3 +39,20 @@ async def test_other_jobs_wait_for_a_stream(adapter):
         asyncio.get_running_loop().call_soon(may_end.set)
         await jobs
     assert done == ["stream", "job"]
+
+
+@pytest.mark.parametrize("size, max_ahead", [(1, 200), (1000, 4)])
+async def test_a_producer_stays_near_its_consumer(size, max_ahead):
+    produced = 0
+
+    async def pieces():
+        nonlocal produced
+        for produced in range(1, 2001):  # noqa: B007
+            yield bytes(size)
+
+    def consume(arriving):
+        return [produced - number for number, _ in enumerate(arriving)]
+
+    ahead = await (offload := ThreadOffload()).feed(pieces(), consume)
+    offload.close()
+    assert (len(ahead), max(ahead) <= max_ahead) == (2000, True)

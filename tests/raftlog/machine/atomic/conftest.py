@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.machine.atomic import record_index, rows, transaction
+from raftlog.machine.atomic import index_base, record_index, rows, transaction
 
 
 @pytest.fixture(autouse=True)
@@ -13,5 +13,8 @@ def _small_buffers(monkeypatch):
     monkeypatch.setattr(rows, "_BATCH_BYTES", 700)
     monkeypatch.setattr(record_index, "MIN_FILE_BYTES", 2000)
     monkeypatch.setattr(record_index, "MAX_FILE_BYTES", 8000)
+    monkeypatch.setattr(index_base, "MIN_RECORDS", 8)
+    monkeypatch.setattr(index_base, "FILE_BYTES", 2000)
+    monkeypatch.setattr(index_base, "MAX_CHANGED_SHARE", 0.5)
     monkeypatch.setattr(transaction, "SWEEP_BYTES", 1000)
     monkeypatch.setattr(rows, "_SAVED_RECORD_BYTES", 180)

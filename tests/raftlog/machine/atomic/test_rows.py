@@ -165,7 +165,8 @@ def test_the_files_stay_near_the_size_of_the_rows(tmp_path, pattern):
         if step % 20 == 0:
             saved(rows)
             live = sum(rows.view().index.live.values())
-            assert bytes_in(tmp_path) < 1.7 * live + 3 * record_index.MAX_FILE_BYTES
+            index = sum(file.size for base in rows.view().index.bases for file in base.files)
+            assert bytes_in(tmp_path) - index < 1.7 * live + 3 * record_index.MAX_FILE_BYTES
             assert len(list(tmp_path.iterdir())) < 8 * live / record_index.MAX_FILE_BYTES + 70
     assert not files.failure
 

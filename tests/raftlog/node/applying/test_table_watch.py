@@ -65,7 +65,11 @@ def run(scenario, machine=Counts, **options):
 
 def paths_of(machine):
     tables = store_of(machine).tables.values()
-    return [Path(file.path) for table in tables for file in table.rows.view().index.files.values()]
+    indexes = [table.rows.view().index for table in tables]
+    bases = [file for index in indexes for base in index.bases for file in base.files]
+    return [
+        Path(file.path) for file in (*(file for index in indexes for file in index.files.values()), *bases)
+    ]
 
 
 def damage(machine):

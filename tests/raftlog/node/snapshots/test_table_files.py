@@ -176,7 +176,9 @@ async def test_costly_entries_make_a_snapshot_due_and_do_not_shorten_the_log(wor
     for edition in range(12):
         await call(world, Notes.edit, 0, ROWS, edition)
         await asyncio.sleep(1)
-        assert state.applied - state.snapshot.index <= 3
+        assert state.snapshot.index >= state.applied - 4, (
+            "the previous edit, between the entries of its session"
+        )
     assert state.log.first <= start + 1
     for _ in range(2):
         await call(world, Notes.edit, 0, 1, 1)
