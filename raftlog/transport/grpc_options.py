@@ -71,6 +71,9 @@ def channel_options(limits: TransportLimits) -> list[tuple[str, int]]:
         # is a minute.
         ("grpc.http2.ping_timeout_ms", _PING_TIMEOUT_MS),
         ("grpc.http2.max_pings_without_data", 0),
+        # Every caller retries by itself. gRPC's transparent retries have no limit, and if a server stops just as a
+        # channel connects, they can loop until the call is cancelled, at 300 MB of memory a second.
+        ("grpc.enable_retries", 0),
         # Always dial nodes directly, and ignore proxy settings in the environment.
         ("grpc.enable_http_proxy", 0),
     ]

@@ -1,16 +1,20 @@
-"""gRPC connections when a host name gets another address, and when a client stops responding."""
+"""gRPC connections when a host name gets another address, and when a client or a server stops."""
 
 import asyncio
 import signal
 import subprocess
 import sys
+from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import grpc
 import grpc.aio
 import pytest
 
+from raftlog.client.cluster_file import reserve_ports
 from raftlog.transport import grpc_options
+from raftlog.transport.grpc_errors import GRPC_ERRORS
 from raftlog.transport.grpc_options import open_channel, server_options
 from raftlog.transport.limits import TransportLimits
 from tests.support import ROOT
@@ -106,3 +110,42 @@ async def test_the_connection_of_an_unresponsive_client_is_closed(monkeypatch: p
         client.kill()
         await client.wait()
         await server.stop(0)
+
+
+_RESTARTING_SERVER = """
+import asyncio, random, sys, grpc
+
+async def echo(requests, context):
+    async for request in requests:
+        yield request
+
+async def main():
+    handler = grpc.method_handlers_generic_handler("a", {"b": grpc.stream_stream_rpc_method_handler(echo)})
+    while True:
+        (server := grpc.aio.server(handlers=[handler])).add_insecure_port(sys.argv[1])
+        await server.start()
+        await asyncio.sleep(random.uniform(0.02, 0.03))
+        await server.stop(random.choice([None, 0.01]))
+
+asyncio.run(main())
+"""
+
+
+async def test_a_call_ends_if_its_server_stops_while_the_channel_connects():
+    async def call_until(count):
+        while outcomes["answered"] < count:
+            async with open_channel(address, None, TransportLimits()) as channel, asyncio.timeout(5):
+                call = channel.stream_stream("/a/b")()
+                with suppress(*GRPC_ERRORS):
+                    await call.write(b"x")
+                    outcomes["answered"] += await call.read() == b"x"
+
+    address, outcomes = f"127.0.0.1:{reserve_ports(1)[0]}", Counter()
+    server = await asyncio.create_subprocess_exec(sys.executable, "-c", _RESTARTING_SERVER, address)
+    try:
+        async with asyncio.timeout(240):
+            await asyncio.gather(*(call_until(2000) for _ in range(4)))
+    finally:
+        server.kill()
+        await server.wait()
+    assert outcomes["answered"] >= 2000
