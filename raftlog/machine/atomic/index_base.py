@@ -19,8 +19,9 @@ SLOT_BYTES: Final = 20
 MIN_RECORDS = 4096
 """A smaller index has no base."""
 FILE_BYTES = 8 << 20
-MAX_CHANGED_SHARE = 1 / 32
-"""The share of changed records above which a new base is written."""
+MAX_CHANGES = 1000
+_MAX_CHANGED_SHARE: Final = 1 / 400
+"""A new base is written once the changed records exceed both limits. Each costs a crossing about 10 µs."""
 
 
 class Slots(msgspec.Struct, array_like=True, weakref=True):
@@ -95,7 +96,7 @@ class IndexBase:
             else:
                 changed.append(at)
                 at, pending = at + 1, pending + 1
-                if len(changed) > len(starts) * MAX_CHANGED_SHARE:
+                if len(changed) > max(MAX_CHANGES, len(starts) * _MAX_CHANGED_SHARE):
                     return None
         if 2 * len(starts) < len(base.starts):  # most of the base is of no use
             return None

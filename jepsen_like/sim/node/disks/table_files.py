@@ -33,7 +33,7 @@ def small_buffers(counts: Counter[str], *, buffer_bytes: int = 300) -> Iterator[
             rows, RECORD_BYTES=200, BUFFER_BYTES=buffer_bytes, _BATCH_BYTES=2_000, _SAVED_RECORD_BYTES=180
         ),
         patch.multiple(record_index, MIN_FILE_BYTES=1_000, MAX_FILE_BYTES=8_000),
-        patch.multiple(index_base, MIN_RECORDS=8, FILE_BYTES=2_000, MAX_CHANGED_SHARE=0.5),
+        patch.multiple(index_base, MIN_RECORDS=8, FILE_BYTES=2_000, MAX_CHANGES=10),
         patch.multiple(table_watch, CHECK_SECONDS=5.0, MIN_CHECK_PAUSE=1.0),
         patch.object(preparer, "MIN_PREPARED_BYTES", buffer_bytes),
         patch.object(transaction, "SWEEP_BYTES", 2_000),

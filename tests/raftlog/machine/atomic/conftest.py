@@ -15,6 +15,6 @@ def _small_buffers(monkeypatch):
     monkeypatch.setattr(record_index, "MAX_FILE_BYTES", 8000)
     monkeypatch.setattr(index_base, "MIN_RECORDS", 8)
     monkeypatch.setattr(index_base, "FILE_BYTES", 2000)
-    monkeypatch.setattr(index_base, "MAX_CHANGED_SHARE", 0.5)
+    monkeypatch.setattr(index_base, "MAX_CHANGES", 20)
     monkeypatch.setattr(transaction, "SWEEP_BYTES", 1000)
     monkeypatch.setattr(rows, "_SAVED_RECORD_BYTES", 180)
