@@ -63,13 +63,14 @@ class InTable(Machine):
 
 
 IN_MEMORY = {"fits_in_memory", "can_fork", "survives_abandoned_query"}
-ATOMIC = {"saves_every_attribute", "undoes_faults", "decodes_in_calls"}
+BY_NAME = {"saves_every_attribute", "takes_over_changes"}
+ATOMIC = {*BY_NAME, "undoes_faults", "decodes_in_calls"}
 
 
 @pytest.mark.parametrize(
     "machine, expected",
     [
-        (Plain, {*IN_MEMORY, "saves_every_attribute"}),
+        (Plain, IN_MEMORY | BY_NAME),
         (Atomic, IN_MEMORY | ATOMIC),
         (
             InTable,
