@@ -53,7 +53,7 @@ class TableSpace:
     def is_starved(self) -> bool:
         """Whether the tables have failed on a disk that is short of space, and have not caught up with the log."""
         queue = self._replica.apply_queue
-        is_behind = queue.awaits_state or queue.applied < queue.target_index
+        is_behind = not self._replica.may.inspect or queue.applied < queue.target_index
         return (
             is_behind
             and queue.table_watch.has_just_failed
