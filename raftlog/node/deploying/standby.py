@@ -304,7 +304,7 @@ class Standby:
         )
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
         self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
-        self._witness = earlier._witness
+        self._witness, self._last_round = earlier._witness, earlier._last_round
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:

@@ -11,7 +11,7 @@ from raftlog import LocalFailure
 from raftlog.machine.atomic.index_base import IndexBase
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.table_stream import read_saved
-from tests.raftlog.machine.atomic.test_rows import change, load_saved, new_rows, saved
+from tests.raftlog.machine.atomic.saved_rows import change, load_saved, new_rows, saved
 
 CONTENT = [(b"k%04d" % number, bytes(40)) for number in range(600)]
 

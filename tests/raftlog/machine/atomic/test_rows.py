@@ -12,34 +12,10 @@ from raftlog import LocalFailure
 from raftlog.machine.atomic import record_index
 from raftlog.machine.atomic.derived_rows import DerivedRows
 from raftlog.machine.atomic.key_codec import END, FIRST
-from raftlog.machine.atomic.record_file import RecordFile, TableFiles
-from raftlog.machine.atomic.rows import Rows, pack
-from raftlog.machine.atomic.table_stream import TableHead, read_saved, with_only_live_rows, write_files
-
-
-def new_rows(folder, content=()):
-    rows = Rows(files := TableFiles(folder))
-    for key, value in content:
-        rows.put(key, value)
-    return files, rows
-
-
-def saved(rows):
-    return list(write_files([TableHead("t", 0, rows.totals)], b"\x80", [rows.view()]))
-
-
-def load_saved(chunks, rows):
-    next(read_saved(chunks).tables)[1].load_into(rows)
-
-
-def change(rng, rows, model, removes):
-    key = b"k%d" % rng.randrange(200)
-    if rng.random() < removes:
-        rows.put(key, None)
-        model.pop(key, None)
-    else:
-        model[key] = rng.randbytes(rng.choice((0, 1, 5, 20, 20, 20, 20, 900)))
-        rows.put(key, model[key])
+from raftlog.machine.atomic.record_file import RecordFile
+from raftlog.machine.atomic.rows import pack
+from raftlog.machine.atomic.table_stream import with_only_live_rows
+from tests.raftlog.machine.atomic.saved_rows import change, load_saved, new_rows, saved
 
 
 def bytes_in(folder):

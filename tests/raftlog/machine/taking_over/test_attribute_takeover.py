@@ -92,8 +92,9 @@ def test_a_crossing_patches_the_rehearsed_dict():
 def test_equal_rows_of_a_list_stay_separate_objects():
     old = holding(list[list[int]], [[key % 100] for key in range(3000)])
     (takeover := Takeover(Applier(type(old.machine)), accepts_loss=False)).rehearse(snapshot(old))
+    old.machine.rows += [[key % 100] for key in range(1000)]
     rows = takeover.restore(snapshot(old)).state.machine.rows
-    assert (rows, len(set(map(id, rows)))) == (old.machine.rows, 3000)
+    assert (rows, len(set(map(id, rows)))) == (old.machine.rows, 4000)
 
 
 def test_a_bounded_container_must_not_drop_items():
