@@ -725,9 +725,10 @@ class Node:
         return [(space.size, space.needed_bytes) for space in spaces]
 
     def _why_tables_need_space(self) -> str:
-        """A log that took all freed space would keep the tables from ever catching up, and so from freeing more."""
-        is_starved = any(replica.deployer.table_space.is_starved for replica in self._replicas.values())
-        return "the remaining space is needed to apply the log: free some; nothing is lost" * is_starved
+        """Return why the log must not allocate a segment, or "". Tables need space to catch up, and to free more."""
+        if any(replica.deployer.table_space.is_starved for replica in self._replicas.values()):
+            return "the remaining space is needed to apply the log: free some; nothing is lost"
+        return ""
 
     def count_crossings(self) -> int:
         """Return how many groups that this node leads hold their commands for a switch of code."""

@@ -42,12 +42,12 @@ class Run(NamedTuple):
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Slots).decode
 _decoded: "weakref.WeakValueDictionary[bytes, Slots]" = weakref.WeakValueDictionary()
-"""The contents that are in use, by checksum. A crossing finds that of its rehearsal here."""
+"""The decoded index bases that are in use, by checksum, so that a crossing reuses the base from its rehearsal."""
 
 
 @dataclass(frozen=True, eq=False)
 class IndexBase:
-    """Never changes, so any thread may use it. Any base can describe any index."""
+    """An immutable copy of an index, which any thread may use. An outdated base only makes the differences larger."""
 
     content: Slots
     checksum: bytes

@@ -44,7 +44,7 @@ class Index:
     live: dict[int, int] = field(default_factory=dict)
     """The bytes of each file that the slots refer to."""
     bases: list[IndexBase] = field(default_factory=list)
-    """At most one base. Copies share the list, so that later snapshots find the base that a view's has written."""
+    """At most one base. Copies share the list, so that the table finds a base that was written for a view."""
     readers: "weakref.WeakSet[object]" = field(default_factory=weakref.WeakSet)
 
     def copy(self) -> "Index":

@@ -112,18 +112,15 @@ def write_files(
     yield attributes
     for rows in tables:
         index = rows.index
-        saved = _SavedIndex(list(index.live.items()), index.starts, b"", rows.changed, rows.removed)
+        files: Sequence[RecordFile] = ()
         if (found := _base_of(rows)) is None:
-            yield _encode(msgspec.structs.replace(saved, slots=bytes(index.slots)))
+            own, reference = Slots(index.starts, bytes(index.slots)), None
         else:
             base, own, runs = found
-            saved.starts, saved.slots, saved.base = (
-                own.starts,
-                own.slots,
-                (base.checksum, len(base.files), runs),
-            )
-            yield _encode(saved)
-            yield from _share(rows, base.files)
+            files, reference = base.files, (base.checksum, len(base.files), runs)
+        live = list(index.live.items())
+        yield _encode(_SavedIndex(live, own.starts, own.slots, rows.changed, rows.removed, reference))
+        yield from _share(rows, files)
         yield from share_files(rows)
 
 

@@ -55,7 +55,7 @@ def restore_groups(
 
 
 def patch_dict(rows: dict[Any, Any], earlier: Sequence[RowGroup], groups: Sequence[RowGroup]) -> bool:
-    """Turn the dict of the `earlier` groups into that of `groups`, at the cost of the groups that differ.
+    """Update `rows`, which holds the rows of `earlier`, to hold the rows of `groups`. Only changed groups are read.
 
     Return False if that would not give the same dict as joining the groups. `rows` is then of no use.
     """

@@ -5,5 +5,5 @@
 - `event_stream`: stores emitted events for subscribers.
 - `quota`: warns before the state reaches its quota.
 - `table_watch`: the failures and sizes of an atomic class's tables.
-- `rounds`: how often deployments and splits repeat their work on tables ahead of a pause.
+- `rounds`: how often deployments and splits repeat their work on a state ahead of a pause.
 """

@@ -4,7 +4,7 @@ from typing import Final
 
 from raftlog.core.ids import Micros
 
-MIN_ROUND_PAUSE: Final[Micros] = 1_000_000
+_MIN_ROUND_PAUSE: Final[Micros] = 1_000_000
 """The min time between two rounds while a node is ready, and waits for others."""
 _SHORT_ROUND: Final[Micros] = 200_000
 _LINEAR_PAUSE_FACTOR: Final = 4
@@ -17,4 +17,4 @@ def needs_another_round(duration: Micros, earlier: Micros | None) -> bool:
 
 def pause_after_round(duration: Micros, *, is_linear: bool) -> Micros:
     """Return how long a ready node rests. A linear round reads the whole state, however little has changed."""
-    return max(MIN_ROUND_PAUSE, duration * (_LINEAR_PAUSE_FACTOR if is_linear else 1))
+    return max(_MIN_ROUND_PAUSE, duration * (_LINEAR_PAUSE_FACTOR if is_linear else 1))

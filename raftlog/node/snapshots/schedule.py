@@ -283,7 +283,7 @@ class SnapshotSchedule:
         self._previous_start, self._since = self._since.index, SinceSnapshot(index, now)
 
     def on_state_replaced(self) -> None:
-        """Count the work of the new state, which is about to begin."""
+        """Begin to count the work of a new state, and request a second snapshot if a single node lacks one."""
         self._replay_cost = 0
         # After a restore from a backup, a group's only node has nothing to fall back on.
         snapshots = self._context.wal.snapshots.all(self._group)

@@ -13,7 +13,7 @@ from raftlog.machine.dividing.children import Division
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import Preparation
-from raftlog.node.applying.rounds import MIN_ROUND_PAUSE, needs_another_round
+from raftlog.node.applying.rounds import needs_another_round, pause_after_round
 from raftlog.node.replica import Replica
 from raftlog.node.splitting.state_copier import StateCopier
 
@@ -60,7 +60,7 @@ class SplitPreparer:
                 if self.progress:
                     self.progress = ""
                     announce()
-                await asyncio.sleep(max(MIN_ROUND_PAUSE, duration) / 1e6)
+                await asyncio.sleep(pause_after_round(duration, is_linear=False) / 1e6)
         finally:
             self.stop()
 
