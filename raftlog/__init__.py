@@ -24,6 +24,7 @@ The public API, by task:
 - Make a written file durable: `sync_file`.
 - Parse and print durations and sizes like the command line does: `parse_duration`, `parse_size`, `format_duration`,
   `format_size`, the flag types `Seconds` and `RetentionLimit`. Parse times: `parse_datetime`.
+- Take a duration as an argument: `Duration`, `to_seconds`.
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
 - Write a protocol front end: `OwnNode`, or for HTTP `FrontEndNode`, `FrontEndRoute` and `HttpRefused`
@@ -137,7 +138,14 @@ if TYPE_CHECKING:
     from raftlog.util.picklable_error import Portable
     from raftlog.util.text import NotText, decode_text, printable, read_lines
     from raftlog.util.timestamps import parse_datetime
-    from raftlog.util.units import format_duration, format_size, parse_duration, parse_size
+    from raftlog.util.units import (
+        Duration,
+        format_duration,
+        format_size,
+        parse_duration,
+        parse_size,
+        to_seconds,
+    )
     from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
 else:  # A module is imported when one of its names is used: `raftlog --help` needs none, and a class only a few.
     _NAMES = {
@@ -196,7 +204,7 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
         "raftlog.util.picklable_error": "Portable",
         "raftlog.util.text": "NotText decode_text printable read_lines",
         "raftlog.util.timestamps": "parse_datetime",
-        "raftlog.util.units": "format_duration format_size parse_duration parse_size",
+        "raftlog.util.units": "Duration format_duration format_size parse_duration parse_size to_seconds",
         "raftlog.util.worker": "ParentProcess Worker WorkerEnded",
     }
     _resolve = lazy_getattr(
@@ -248,6 +256,7 @@ __all__ = [
     "Copied",
     "Database",
     "Delivery",
+    "Duration",
     "EmittedTooMuch",
     "Event",
     "ExplainsCommands",
@@ -344,6 +353,7 @@ __all__ = [
     "read_lines",
     "shard_of_key",
     "sync_file",
+    "to_seconds",
 ]
 
 __version__ = "0.6.0"

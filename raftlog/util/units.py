@@ -1,9 +1,13 @@
-"""Parses and formats durations and sizes, for all flags, settings, URLs and HTTP parameters."""
+"""Parses and formats durations and sizes, for all arguments, flags, settings, URLs and HTTP parameters."""
 
 import math
 import re
 from contextlib import suppress
-from typing import Final, NamedTuple
+from datetime import timedelta
+from typing import Final, NamedTuple, TypeAlias, overload
+
+Duration: TypeAlias = timedelta | str | float
+"""A `timedelta`, a text with a unit such as `"250ms"`, or a number of seconds."""
 
 _SECONDS: Final = {
     "ns": 1e-9,
@@ -45,6 +49,25 @@ class CalendarDuration(NamedTuple):
 
     months: int
     seconds: float
+
+
+@overload
+def to_seconds(duration: Duration) -> float: ...
+@overload
+def to_seconds(duration: Duration | None) -> float | None: ...
+def to_seconds(duration: Duration | None) -> float | None:
+    """Return the seconds of a duration that a Python program has passed. A number, or None, is returned as it is.
+
+    Example:
+        to_seconds(timedelta(minutes=1))  # 60.0
+        to_seconds("250ms")  # 0.25
+
+    Raises:
+        ValueError: a text is not a duration with a unit.
+    """
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    return parse_duration(duration, unit=None) if isinstance(duration, str) else duration
 
 
 def parse_duration(text: str, *, unit: str | None = "s") -> float:
