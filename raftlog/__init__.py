@@ -2,8 +2,8 @@
 
 The public API, by task:
 
-- Call a cluster: `Client`, `BlockingClient`, `ClientLimits`, `TlsFiles`, `Ok`, `Outcome`, `Level` (`raftlog docs
-  client`).
+- Call a cluster: `Client`, `BlockingClient`, `ClientLimits`, `TlsFiles`, `Ok`, `Outcome`, `Level`, `Health`
+  (`raftlog docs client`).
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
 - Keep a state larger than memory: `Table`, `TableLimitExceeded` (`raftlog docs tables`).
@@ -69,6 +69,7 @@ if TYPE_CHECKING:
         TooManySubscribers,
         disconnected,
     )
+    from raftlog.client.health import Health
     from raftlog.machine.atomic.limits import TableLimitExceeded
     from raftlog.machine.atomic.table import Table
     from raftlog.machine.call_errors import (
@@ -161,6 +162,7 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
             BlockingCalls BlockingClient Client ClientLimits Compacted HistoryChanged Level Ok Outcome
             Subscription SubscriptionRefused TooManySubscribers disconnected
         """,
+        "raftlog.client.health": "Health",
         "raftlog.machine.atomic.limits": "TableLimitExceeded",
         "raftlog.machine.atomic.table": "Table",
         "raftlog.machine.local_failure": "LocalFailure",
@@ -267,6 +269,7 @@ __all__ = [
     "HasAttachedGroups",
     "HasCheckpoints",
     "HasQuota",
+    "Health",
     "HistoryChanged",
     "HttpRefused",
     "IdempotencyKeyReused",

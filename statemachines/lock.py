@@ -10,6 +10,7 @@ releases lack is gated on `Context.level`, so that replicas agree during a rolli
 import heapq
 from collections.abc import Set
 from contextlib import suppress
+from datetime import timedelta
 from itertools import islice
 from operator import attrgetter
 from typing import Annotated
@@ -17,6 +18,7 @@ from typing import Annotated
 import msgspec
 
 from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
+from statemachines.arguments import IN_MILLISECONDS, as_milliseconds, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a lease, in milliseconds."""
@@ -34,7 +36,7 @@ _RELEASES_BY_TIMER = 8
 _SWEEP_THRESHOLD = 1_000
 """The number of locks up to which no sweep for expired leases starts."""
 
-Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
+Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL), IN_MILLISECONDS]
 Limit = Annotated[int, msgspec.Meta(ge=1, le=1000)]
 Token = Annotated[int, msgspec.Meta(ge=1)]
 
@@ -144,6 +146,16 @@ class NeverGiven(MachineError):
     token: int
 
 
+def _acquire_arguments(
+    name: str, holder: str, ttl: timedelta | int, wait: bool = False, bound: bool = False
+) -> tuple[object, ...]:
+    return name, holder, as_milliseconds(ttl), wait, bound
+
+
+def _renew_arguments(name: str, token: int, ttl: timedelta | int) -> tuple[object, ...]:
+    return name, token, as_milliseconds(ttl)
+
+
 class Locks(Machine, emits=[Offered, HolderChanged]):
     """Named locks, each held with a lease and a fencing token.
 
@@ -205,11 +217,12 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         self._unchecked = []
         self._bindings = self._checked = self._first_token = 0
 
+    @converting(_acquire_arguments)
     @command(errors=(Held, Crowded, NoSession))
     def acquire(
         self, context: Context, name: str, holder: str, ttl: Ttl, wait: bool = False, bound: bool = False
     ) -> Lease | None:
-        """Acquire a lock for `ttl` milliseconds.
+        """Acquire a lock for `ttl`, a `timedelta`. A bare number counts milliseconds.
 
         If the lock is held and `wait` is set, join its queue and return None.
 
@@ -238,9 +251,10 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         self._update(context, name, lock, issued)
         return None
 
+    @converting(_renew_arguments)
     @command(errors=(NotHeld,))
     def renew(self, context: Context, name: str, token: Token, ttl: Ttl) -> Lease:
-        """Extend a lease to `ttl` milliseconds from now. The token stays the same."""
+        """Extend a lease to `ttl` from now. The token stays the same."""
         lock, issued = self._lock_at(name, context.monotonic)
         lease = _require_lease(lock, token)
         renewed = Lease(lease.holder, token, context.monotonic + ttl * 1000, lease.session)

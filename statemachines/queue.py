@@ -2,12 +2,14 @@
 
 import heapq
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import timedelta
 from itertools import chain
 from typing import Annotated, Any
 
 import msgspec
 
 from raftlog import Context, Machine, MachineError, Undo, command, query
+from statemachines.arguments import IN_MILLISECONDS, as_milliseconds, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a claim, in milliseconds."""
@@ -18,9 +20,9 @@ MAX_ITEMS = 1_000_000
 _BLOCK_BITS = 10
 """Claims are grouped in blocks of 1,024 consecutive item numbers, and expire one block at a time."""
 
-Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
+Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL), IN_MILLISECONDS]
 Limit = Annotated[int, msgspec.Meta(ge=1, le=1000)]
-Delay = Annotated[int, msgspec.Meta(ge=0, le=MAX_DELAY)]
+Delay = Annotated[int, msgspec.Meta(ge=0, le=MAX_DELAY), IN_MILLISECONDS]
 
 
 class Item(msgspec.Struct, frozen=True, array_like=True):
@@ -54,6 +56,22 @@ class NotClaimed(MachineError):
     claim: int
 
 
+def _enqueue_later_arguments(value: bytes, delay: timedelta | int) -> tuple[object, ...]:
+    return value, as_milliseconds(delay)
+
+
+def _claim_arguments(ttl: timedelta | int) -> tuple[object, ...]:
+    return (as_milliseconds(ttl),)
+
+
+def _put_back_later_arguments(claim: int, delay: timedelta | int) -> tuple[object, ...]:
+    return claim, as_milliseconds(delay)
+
+
+def _extend_arguments(claim: int, ttl: timedelta | int) -> tuple[object, ...]:
+    return claim, as_milliseconds(ttl)
+
+
 class Queue(Machine):
     """A first-in, first-out queue with two ways to take items, which may be mixed.
 
@@ -63,6 +81,8 @@ class Queue(Machine):
     `claim` takes an item for a limited time, and `done` removes it. If the claim expires or is given up, the item
     returns to its original position, so delivery is at least once. Claims are measured in `Context.monotonic`, so
     time without a leader does not count.
+
+    A `ttl` or `delay` is a `timedelta` in Python, and text such as "60s" elsewhere; a bare number counts milliseconds.
 
     A delayed item is stored as a claim whose id is the negated item number. When the delay ends, the item takes its
     position by number, ahead of items that were added later.
@@ -114,9 +134,10 @@ class Queue(Machine):
         heapq.heappush(self._ready, number)
         return number
 
+    @converting(_enqueue_later_arguments)
     @command(errors=(Full,))
     def enqueue_later(self, context: Context, value: bytes, delay: Delay) -> int:
-        """Add a value that cannot be taken for `delay` milliseconds, and return the item's number."""
+        """Add a value that cannot be taken for `delay`, and return the item's number."""
         if len(self._values) >= MAX_ITEMS:
             raise Full(MAX_ITEMS)
         number = self._numbers + 1
@@ -132,9 +153,10 @@ class Queue(Machine):
             return None
         return Item(number, self._values.pop(number))
 
+    @converting(_claim_arguments)
     @command
     def claim(self, context: Context, ttl: Ttl) -> Claim | None:
-        """Claim the first available item for `ttl` milliseconds, or return None if no item is available."""
+        """Claim the first available item for `ttl`, or return None if no item is available."""
         if (number := self.__pop_available(context)) is None:
             return None
         self._claimed = claim = self._claimed + 1
@@ -153,15 +175,17 @@ class Queue(Machine):
         heapq.heappush(self._ready, self._item_of(claim, context.monotonic))
         self._end_claim(context, claim)
 
+    @converting(_put_back_later_arguments)
     @command(errors=(NotClaimed,))
     def put_back_later(self, context: Context, claim: int, delay: Delay) -> None:
-        """Give up a claim and make the item available after `delay` milliseconds, for example to retry with backoff."""
+        """Give up a claim and make the item available after `delay`, for example to retry with backoff."""
         self._delay_item(context, self._item_of(claim, context.monotonic), delay)
         self._end_claim(context, claim)
 
+    @converting(_extend_arguments)
     @command(errors=(NotClaimed,))
     def extend(self, context: Context, claim: int, ttl: Ttl) -> int:
-        """Extend a claim to `ttl` milliseconds from now, and return the log time at which it expires."""
+        """Extend a claim to `ttl` from now, and return the log time at which it expires."""
         return self._end_claim_after(context, claim, self._item_of(claim, context.monotonic), ttl)
 
     @command

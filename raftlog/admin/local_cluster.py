@@ -45,6 +45,7 @@ from raftlog.storage.local_disk import is_locked
 from raftlog.util.clock import SystemClock, keep_time_running, monotonic_seconds
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
+from raftlog.util.units import Duration, to_seconds
 from raftlog.util.waiting import QUIET_SECONDS, WaitReporter
 from raftlog.util.worker import refuse_if_importing
 
@@ -301,7 +302,7 @@ class LocalCluster:
         return None if leader is None else statuses.index(leader.node)
 
     async def until_serving(
-        self, nodes: Iterable[int] | None = None, *, seconds: float = _START_SECONDS
+        self, nodes: Iterable[int] | None = None, *, seconds: Duration = _START_SECONDS
     ) -> None:
         """Wait until the nodes (by default all running nodes) have replayed, checked their classes and know a leader.
 
@@ -309,6 +310,7 @@ class LocalCluster:
             ClusterFailed: one of the nodes exited, has halted its replay or has code that cannot take over the
                 state, or no node made progress for `seconds`.
         """
+        seconds = to_seconds(seconds)
         awaited = (
             nodes if nodes is not None else (n for n, node in enumerate(self._processes) if node.should_run)
         )
@@ -383,7 +385,7 @@ class LocalCluster:
         self._start(self._processes[node])
         await self._until_answering([node])
 
-    async def deploy(self, *, seconds: float = _CHANGE_SECONDS) -> None:
+    async def deploy(self, *, seconds: Duration = _CHANGE_SECONDS) -> None:
         """Restart the members one at a time with the files as they are now, and wait until that code is in force.
 
         A serving node stops only once `raftlog may-stop` allows that, unless the cluster is too small to ever allow it.
@@ -392,6 +394,7 @@ class LocalCluster:
             ClusterFailed: a node rejected the new code or could not be stopped, and the remaining nodes run
                 unchanged; or a step took longer than `seconds`.
         """
+        seconds = to_seconds(seconds)
         statuses = await self._ask_statuses()
         if not any(status is not None and status.serving for status in statuses):
             await self.restart_together(
@@ -472,12 +475,13 @@ class LocalCluster:
         for node in self.members:
             await self.restart_together([node])
 
-    async def add(self, *, seconds: float = _CHANGE_SECONDS) -> int:
+    async def add(self, *, seconds: Duration = _CHANGE_SECONDS) -> int:
         """Start a new node, add it to the cluster, and wait until it votes in every group. Return the node's number.
 
         Raises:
             ClusterFailed: the node did not become a voter in time. It keeps running, and may become a voter later.
         """
+        seconds = to_seconds(seconds)
         names = (f"n{number}" for number in range(1, len(self) + 1_000))
         name = next(name for name in names if name not in self.names and not (self.directory / name).exists())
         (port,) = reserve_ports(1)
@@ -492,12 +496,13 @@ class LocalCluster:
         self._on_event(f"{name} has joined")
         return node
 
-    async def remove(self, node: int, *, seconds: float = _CHANGE_SECONDS) -> None:
+    async def remove(self, node: int, *, seconds: Duration = _CHANGE_SECONDS) -> None:
         """Remove a node from every group, whether or not it is running, and then stop it. Its directory is kept.
 
         Raises:
             ClusterFailed: the cluster rejected the change or did not finish it in time. Repeat the call to resume.
         """
+        seconds = to_seconds(seconds)
         process = self._processes[node]
         members = Members(self._operator, self.addresses)
         await self._change(commands.remove(members, [process.entry.name], force=False, timeout=seconds))

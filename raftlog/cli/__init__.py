@@ -3,7 +3,7 @@
 - `app`: the top-level command group and error output. `commands/`: one module per subcommand. `plugins`:
   subcommands from other packages.
 - `invocation`: the flags that all commands share. `parameters`: click parameter types. `exit_codes`: exit codes and
-  `CommandFailed`.
+  `CommandFailed`. `settings`: flags in TOML files. `template/`: the files that `raftlog new` writes.
 - `output`, `terminal`, `waits`: text, JSON, tables, progress bars, and what a command is waiting for.
 - `machines`, `machine_choice`: importing state machine classes, and selecting one of a cluster's state machines.
 - `node_output`, `reload`: what `raftlog cluster` shows of the user's code, and its `--reload`.

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 _COMMANDS_BY_TASK = {
     "Develop": {
+        "new": "Write a small project with a store and its tests.",
         "cluster": "Run a cluster on this host; --reload deploys on save.",
         "call": "Call any method of a state machine, or list the methods.",
         "status": "Show every node: role, term, indexes, lag.",

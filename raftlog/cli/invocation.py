@@ -26,19 +26,21 @@ from raftlog.cli.output import print_json, show
 from raftlog.cli.parameters import ADDRESS, DIRECTORY, FILE, TIMEOUT
 from raftlog.cli.waits import reporting_delays, reporting_wait
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
+from raftlog.client.discovery import NODES_VARIABLE as NODES_VARIABLE
+from raftlog.client.discovery import FoundCluster, NoCluster, find_cluster, find_project, start_command
 from raftlog.machine.builtin.sessions import DEFAULT_TTL
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
 from raftlog.util.startup import default_sigterm_handler
+from raftlog.util.units import Duration
 
 if TYPE_CHECKING:
     from raftlog.admin import Operator
     from raftlog.client import BlockingClient
 
 
-NODES_VARIABLE = "RAFTLOG_NODES"
 DEFAULT_ADDRESS = "127.0.0.1:7001"
 
 
@@ -84,7 +86,7 @@ class Invocation:
 
     @contextmanager
     def connect(
-        self, machine: type[Machine], *, session_ttl: float = DEFAULT_TTL / 1_000
+        self, machine: type[Machine], *, session_ttl: Duration = DEFAULT_TTL / 1_000
     ) -> Iterator["BlockingClient"]:
         """Yield a blocking client for the state machine of this class, or for the one that `--machine` names.
 
@@ -270,14 +272,23 @@ class Invocation:
             return asyncio.run(connected())
 
     def addresses(self) -> list[str]:
-        """Return the node addresses that the flags or the environment specify.
+        """Return the node addresses that the flags, the environment or the project specify.
 
         Raises:
             click.UsageError: the addresses are invalid, or the command runs under `raftlog at`.
         """
         if self.past is not None:
             raise click.UsageError("that needs a running cluster: an archive supports only single queries")
-        return resolve_addresses(self.nodes, self.directory, os.environ.get(NODES_VARIABLE))
+        found = self._found_cluster()
+        return resolve_addresses(self.nodes, self.local_directory(), found.target if found else None)
+
+    def local_directory(self) -> Path | None:
+        """Return the directory of the cluster, if the flags, the environment or the project name a local cluster."""
+        found = self._found_cluster()
+        return Path(found.target) if found is not None and found.is_directory else self.directory
+
+    def _found_cluster(self) -> FoundCluster | None:
+        return None if self.nodes or self.directory is not None else default_cluster()
 
     def tls(self) -> TlsFiles | None:
         """Return the TLS files that the flags or the environment specify, or None for plaintext.
@@ -289,8 +300,11 @@ class Invocation:
                 invalid.
         """
         source = click.get_current_context().get_parameter_source
-        if self.directory and all(source(name) is not ParameterSource.COMMANDLINE for name in _TLS_FIELDS):
-            return None
+        if all(source(name) is not ParameterSource.COMMANDLINE for name in _TLS_FIELDS):
+            if self.local_directory() is not None:
+                return None
+            if (found := self._found_cluster()) is not None and found.tls is not None:
+                return found.tls_files()
         token = (self.token or "").strip()
         if self.tls_ca is None:
             if self.tls_cert or self.tls_key or self.tls_name or self.tls_mutual or token:
@@ -332,6 +346,31 @@ class Invocation:
         return {member.groups[0].machine for member in members}
 
 
+def default_cluster() -> FoundCluster | None:
+    """Return the cluster of a command that names none, or None for the default address.
+
+    Raises:
+        click.UsageError: the project's file is malformed, or a test of the project has no cluster.
+    """
+    try:
+        project = find_project()
+    except BadAddress as error:
+        if not os.environ.get(NODES_VARIABLE, "").strip():
+            raise click.UsageError(str(error)) from None
+        project = None
+    # Outside a project, the variable counts in tests too: their programs may rely on that.
+    if project is None and (named := os.environ.get(NODES_VARIABLE, "").strip(" ,")):
+        return FoundCluster(named, is_directory=":" not in named and Path(named).is_dir())
+    try:
+        return find_cluster()
+    except NoCluster as error:
+        if project is None:
+            return None
+        raise click.UsageError(str(error)) from None
+    except BadAddress as error:
+        raise click.UsageError(str(error)) from None
+
+
 def resolve_addresses(
     addresses: Sequence[Address], directory: Path | None, environment: str | None
 ) -> list[str]:
@@ -359,7 +398,7 @@ def _addresses_in_directory(directory: Path) -> list[str]:
     except ClusterFailed as error:
         raise click.UsageError(str(error)) from error
     if cluster_file is None:
-        raise click.UsageError(f"{directory} holds no cluster: `raftlog cluster --dir {directory}` makes one")
+        raise click.UsageError(f"{directory} holds no cluster: `{start_command(directory)}` makes one")
     return [node.address for node in cluster_file.nodes]
 
 
@@ -394,7 +433,7 @@ dir_option = _invocation_option(
     "--dir", "directory", type=DIRECTORY, help="The directory of a local `raftlog cluster`."
 )
 timeout_option = _invocation_option(
-    "--timeout", type=TIMEOUT, default=10.0, show_default=True, help="Timeout of each call, in seconds."
+    "--timeout", type=TIMEOUT, default="10s", show_default=True, help="Timeout of each call."
 )
 machine_option = _invocation_option(
     "--machine", metavar="NAME", default="", help="The state machine to call, if there are several."

@@ -14,10 +14,11 @@ from raftlog.admin.local_cluster import describe_start
 from raftlog.admin.node_process import NodeProcess
 from raftlog.admin.status import NodeStatuses, cluster_problem
 from raftlog.cli.exit_codes import CommandFailed, Exit
-from raftlog.cli.invocation import resolve_addresses
+from raftlog.cli.invocation import default_cluster, resolve_addresses
 from raftlog.cli.parameters import DIRECTORY
 from raftlog.cli.terminal import print_note
 from raftlog.client.cluster_file import NodeEntry
+from raftlog.client.discovery import start_command
 from raftlog.storage.local_disk import locking_process
 from raftlog.util.waiting import WaitReporter
 
@@ -25,8 +26,21 @@ _POLL_SECONDS = 0.1
 _MAX_UNREACHABLE_SECONDS = 60.0
 """Max time that a restarting node may be unreachable. A node responds even while it replays its log."""
 
+
+def _or_default_directory(ctx: click.Context, parameter: click.Parameter, directory: Path | None) -> Path:
+    if directory is not None:
+        return directory
+    if (found := default_cluster()) is None or not found.is_directory:
+        raise click.MissingParameter(ctx=ctx, param=parameter)
+    return Path(found.target)
+
+
 directory_option = click.option(
-    "--dir", "directory", type=DIRECTORY, required=True, help="The directory of a local `raftlog cluster`."
+    "--dir",
+    "directory",
+    type=DIRECTORY,
+    callback=_or_default_directory,
+    help="The directory of a local `raftlog cluster`.  [default: the project's]",
 )
 accept_code_option = click.option(
     "--accept-code",
@@ -57,7 +71,7 @@ class LocalNodes:
         """
         answers = await self._operator.statuses(self._addresses)
         if not any(isinstance(answer, StatusReply) for answer in answers.values()):
-            start = f"`raftlog cluster --dir {self._directory}` starts it"
+            start = f"`{start_command(self._directory)}` starts it"
             raise CommandFailed(f"the cluster does not run: {start}", Exit.UNREACHABLE)
         return answers
 

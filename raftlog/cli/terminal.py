@@ -1,7 +1,7 @@
 """Terminal output with `rich`: tables on standard output; notes, spinners and progress bars on standard error."""
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from rich.console import Console, ConsoleOptions, RenderResult
@@ -11,6 +11,7 @@ from rich.table import Table
 from raftlog.util.text import printable
 
 _TABLE_WIDTH = 1000
+_spinning: list[Console] = []
 
 
 class _Console(Console):
@@ -28,6 +29,9 @@ def output_console() -> Console:
 
 
 def _error_console() -> Console:
+    """Return the console of the running spinner, which moves aside for other lines, or else a new one."""
+    if _spinning:
+        return _spinning[-1]
     return _Console(stderr=True, highlight=False, markup=False, emoji=False)
 
 
@@ -72,10 +76,19 @@ def print_error(*lines: str) -> None:
         _error_console().print("\n".join(map(printable, lines)), style="red", soft_wrap=True)
 
 
-def spinner(text: str) -> AbstractContextManager[object]:
-    """Return a context manager that shows a spinner with `text` if standard error is a terminal."""
+@contextmanager
+def spinner(text: str) -> Iterator[None]:
+    """Show a spinner with `text` during the block, if standard error is a terminal."""
     console = _error_console()
-    return console.status(text) if console.is_terminal else nullcontext()
+    if _spinning or not console.is_terminal:
+        yield
+        return
+    with console.status(text):
+        _spinning.append(console)
+        try:
+            yield
+        finally:
+            _spinning.pop()
 
 
 def format_markdown(text: str, width: int) -> str:

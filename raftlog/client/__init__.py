@@ -8,7 +8,8 @@
 - `router`: finds the Raft group of each call.
 - `engine`: sends one group's calls, with sessions, retries and deadlines.
 - `lineage`: how event positions continue across splits.
-- `address_picker`, `cluster_file`: which node to dial, and the addresses of a local cluster.
+- `discovery`, `cluster_file`, `address_picker`: which cluster to use, the addresses of a local one, and which to dial.
+- `health`, `tracing`: the health check, and the spans of calls for OpenTelemetry.
 """
 
 from typing import TYPE_CHECKING

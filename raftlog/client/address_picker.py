@@ -8,6 +8,7 @@ from pathlib import Path
 from random import Random
 from typing import TypeGuard
 
+from raftlog.client.discovery import NODES_VARIABLE, start_command
 from raftlog.transport.address import BadAddress
 from raftlog.transport.backoff import Backoff
 
@@ -257,6 +258,11 @@ def _local_addresses(directory: Path) -> tuple[str, ...]:
         cluster_file = ClusterFile.read(directory)
     except ClusterFailed as error:
         raise BadAddress(str(error)) from None
+    if cluster_file is None and (command := start_command(directory)) == "raftlog cluster":
+        raise BadAddress(
+            f"the project's cluster in {directory} was never started: run `{command}`, or name another cluster in "
+            f"{NODES_VARIABLE}"
+        )
     if cluster_file is None:
         raise BadAddress(
             f"{directory.name!r} is not a valid address such as '127.0.0.1:7001', and there is no directory "

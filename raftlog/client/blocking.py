@@ -4,7 +4,10 @@ Each class here wraps its asyncio counterpart, runs the coroutines on a backgrou
 waits for their results.
 """
 
+import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -14,12 +17,14 @@ from typing import Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, c
 from raftlog.client.address_picker import checked_target
 from raftlog.client.client import Client
 from raftlog.client.engine import ANY_CLUSTER, SESSION_TTL
-from raftlog.client.loop_thread import ClientThread, ClientThreads
+from raftlog.client.health import Health
+from raftlog.client.loop_thread import ClientEnded, ClientThread, ClientThreads
 from raftlog.client.methods import Calls, MachineProxy, outcome_of
 from raftlog.client.options import ClientLimits
 from raftlog.client.outcome import Outcome
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Subscription, poll_until
+from raftlog.client.tracing import API_MODULE, CallSpan, is_tracing
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
@@ -29,6 +34,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.tls import TlsFiles
+from raftlog.util.units import Duration, to_seconds
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -48,7 +54,7 @@ class BlockingCalls:
     """The blocking versions of the `Calls` methods. Thread-safe.
 
     Example:
-        impatient = client.options(deadline=2.0)
+        impatient = client.options(deadline=timedelta(seconds=2))
         impatient.call(Counter.add, 3)
     """
 
@@ -64,7 +70,7 @@ class BlockingCalls:
     def options(
         self,
         *,
-        deadline: float | None = None,
+        deadline: Duration | None = None,
         level: Level | None = None,
         machine: int | None = None,
         idempotency_key: str | None = None,
@@ -94,7 +100,11 @@ class BlockingCalls:
         return decode_result(method, self._result_of(method, encode_call(method, *args, **kwargs)))
 
     def _result_of(self, method: Method[..., ..., Any], body: bytes) -> Result:
-        return self._calls()._run_blocking(body, method.call, self._run)
+        if not (API_MODULE in sys.modules and is_tracing()):
+            return self._calls()._run_blocking(body, method.call, self._run)
+        with CallSpan(method.call) as span:
+            span.record([result := self._calls()._run_blocking(body, method.call, self._run)])
+        return result
 
     def call_with_position(
         self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
@@ -170,15 +180,15 @@ class BlockingClient(BlockingCalls):
 
     def __init__(
         self,
-        addresses: Sequence[str] | Path,
+        addresses: Sequence[str] | Path | None = None,
         *,
         tls: TlsFiles | None = None,
         dialer: Dialer | Callable[[], Dialer] | None = None,
         random: Random | None = None,
-        deadline: float = 10.0,
+        deadline: Duration = 10.0,
         level: Level = Level.LINEARIZABLE,
         session: bool = True,
-        session_ttl: float = SESSION_TTL,
+        session_ttl: Duration = SESSION_TTL,
         follow: bool = True,
         group: GroupId | None = None,
         machine: str = "",
@@ -195,7 +205,7 @@ class BlockingClient(BlockingCalls):
         shared_dialer = None if is_factory else cast("Dialer", dialer)
         make_client = partial(
             Client,
-            checked_target(addresses),
+            None if addresses is None else checked_target(addresses),
             tls=tls,
             dialer=shared_dialer,
             random=random,
@@ -212,7 +222,9 @@ class BlockingClient(BlockingCalls):
         if make_dialer is None:
             make_client()  # validate the arguments now, in the caller's thread
         self._threads = ClientThreads(
-            partial(ClientThread, make_client, make_dialer), survives_forks=shared_dialer is None
+            partial(ClientThread, make_client, make_dialer),
+            survives_forks=shared_dialer is None,
+            is_discovered=addresses is None,
         )
         super().__init__(self._threads.run, self._threads.client)
 
@@ -265,8 +277,8 @@ class BlockingClient(BlockingCalls):
         """Return a blocking iterator over the async iterator that `make` builds from the asyncio client.
 
         Example:
-            for change in client.follow(Watch):
-                print(change)
+            with client.follow(Watch) as changes:
+                print(changes.get(timeout=timedelta(seconds=5)))
         """
         return BlockingStream(_BoundRun(self._threads), make(self._client))
 
@@ -284,6 +296,10 @@ class BlockingClient(BlockingCalls):
             return self._client.continues(earlier, later)
 
         return self._run(compare())
+
+    def health(self, timeout: Duration = 3.0) -> Health:
+        """Check whether the cluster serves this client, like `Client.health`."""
+        return self._run(self._client.health(timeout))
 
     def pipeline(self) -> "BlockingPipeline":
         """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`."""
@@ -332,20 +348,76 @@ class BlockingPipeline(BlockingCalls):
 
 
 class BlockingStream(Generic[T]):
-    """A blocking iterator over an async iterator that runs on the client's thread. Not thread-safe."""
+    """A blocking iterator over an async iterator that runs on the client's thread.
+
+    One thread iterates, and any thread may call `close`.
+    """
 
     def __init__(self, run: Run, stream: AsyncIterator[T]) -> None:
         self._run = run
         self._stream = stream
+        self._fetch: asyncio.Task[T] | None = None
+        """Waits for the next item. It outlasts a timeout, because cancelling would end an async generator."""
+        self._is_closed = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> T:
+        return self.get()
+
+    def get(self, timeout: Duration | None = None) -> T:
+        """Return the next item.
+
+        Raises:
+            TimeoutError: no item has come in time. The stream goes on, and loses nothing.
+            StopIteration: the stream has ended, or was closed.
+        """
         try:
-            return self._run(_next(self._stream))
+            return self._run(self._next(to_seconds(timeout)))
         except StopAsyncIteration:
             raise StopIteration from None
+
+    def close(self) -> None:
+        """End the stream, and with it the loop of a thread that waits for an item."""
+        self._is_closed = True
+        with suppress(ClientEnded):
+            self._run(self._close())
+
+    async def _next(self, timeout: float | None) -> T:
+        if self._is_closed:
+            raise StopAsyncIteration
+        if (fetch := self._fetch) is None:
+            fetch = self._fetch = asyncio.create_task(_next(self._stream))
+            fetch.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may ask again
+        try:
+            await asyncio.wait([fetch], timeout=timeout)
+        except asyncio.CancelledError:  # Ctrl-C
+            if fetch.cancel():
+                self._fetch = None
+            raise
+        if not fetch.done():
+            raise TimeoutError(f"nothing has come within {timeout:g} s")
+        self._fetch = None
+        if fetch.cancelled():
+            raise StopAsyncIteration
+        return fetch.result()
+
+    async def _close(self) -> None:
+        if (fetch := self._fetch) is not None and fetch.cancel():
+            await asyncio.wait([fetch])
+        if (
+            close := getattr(self._stream, "aclose", None) or getattr(self._stream, "close", None)
+        ) is not None:
+            await close()
 
 
 class BlockingSubscription(BlockingStream[EventT]):
@@ -355,13 +427,12 @@ class BlockingSubscription(BlockingStream[EventT]):
         super().__init__(run, subscription)
         self._subscription = subscription
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self.close()
+    async def _next(self, timeout: float | None) -> EventT:
+        if timeout is None:
+            return await anext(self._subscription)
+        # A subscription survives a cancellation, and its position must not pass an event that nobody has received.
+        async with asyncio.timeout(timeout):
+            return await anext(self._subscription)
 
     @property
     def position(self) -> Position:
@@ -389,10 +460,6 @@ class BlockingSubscription(BlockingStream[EventT]):
             return self._run(self._subscription.batch())
         except StopAsyncIteration:
             raise StopIteration from None
-
-    def close(self) -> None:
-        """End the subscription and close its connection."""
-        self._run(self._subscription.close())
 
 
 async def _next(stream: AsyncIterator[T]) -> T:

@@ -19,7 +19,9 @@ from typing import Self
 from weakref import WeakValueDictionary
 
 from raftlog.client.address_picker import checked_addresses, checked_target
+from raftlog.client.discovery import find_cluster
 from raftlog.client.engine import ANY_CLUSTER, SESSION_TTL, Engine, EngineOptions, OrderedEngine
+from raftlog.client.health import Health, check_health
 from raftlog.client.methods import USER_MACHINE, Calls
 from raftlog.client.options import ClientLimits
 from raftlog.client.pipeline import Pipeline
@@ -45,6 +47,7 @@ from raftlog.transport.tls import CA_VARIABLE, TlsFiles
 from raftlog.util.clock import SystemClock, keep_time_running
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.util.fork_safety import check_same_process, fork_count, forks, grpc_works
+from raftlog.util.units import Duration, to_seconds
 from raftlog.util.worker import refuse_if_importing
 
 ENTERED_TWICE = "a client is entered once at a time: leave it first, or make another"
@@ -77,15 +80,15 @@ class Client(Calls):
 
     def __init__(
         self,
-        addresses: Sequence[str] | Path,
+        addresses: Sequence[str] | Path | None = None,
         *,
         tls: TlsFiles | None = None,
         dialer: Dialer | None = None,
         random: Random | None = None,
-        deadline: float = 10.0,
+        deadline: Duration = 10.0,
         level: Level = Level.LINEARIZABLE,
         session: bool = True,
-        session_ttl: float = SESSION_TTL,
+        session_ttl: Duration = SESSION_TTL,
         follow: bool = True,
         group: GroupId | None = None,
         machine: str = "",
@@ -96,15 +99,18 @@ class Client(Calls):
 
         Args:
             addresses: the `host:port` of one or more nodes, as a list or a comma-separated string. The directory of
-                a local cluster also works, and is read when the client is entered.
+                a local cluster also works, and is read when the client is entered. With None, the client finds its
+                cluster each time it is entered: in `RAFTLOG_NODES`, or else in `[tool.raftlog]` of the nearest
+                `pyproject.toml`. Under pytest it finds only the cluster of the fixture `raft_cluster`, or the
+                `RAFTLOG_NODES` that a test or fixture has set.
             tls: the CA to trust, and the certificate or token to present. New connections pick up changed files.
                 With None, a cluster that requires TLS is reached with `TlsFiles.from_environment()`.
             dialer: a replacement for the default gRPC dialer. It has its own TLS settings, and the caller closes it.
             random: the source of randomness for jitter and for the choice of the first node.
-            deadline: the timeout of each call, in seconds.
+            deadline: the timeout of each call, as a `timedelta`. A bare number counts seconds, as in `session_ttl`.
             level: the consistency level of queries.
             session: if False, a command whose response is lost raises `CallUnknown` instead of being retried.
-            session_ttl: seconds, from 1 to 86,400, for which nodes keep an inactive session. A running client
+            session_ttl: the time, from a second to a day, for which nodes keep an inactive session. A running client
                 renews its session automatically. When a session expires, state machines release whatever they bound
                 to it. A session may end up to a second late, and time without a leader does not count. Nodes keep
                 16,384 sessions, and evict the least recently used session beyond that.
@@ -129,10 +135,11 @@ class Client(Calls):
         # Validate the arguments now, so that a mistake fails here instead of as a timeout later.
         if machine and group is not None:
             raise ValueError("a state machine has one group: give its name or its number, not both")
+        session_ttl = to_seconds(session_ttl)
         if not SHORTEST_TTL <= session_ttl * 1_000 <= LONGEST_TTL:
             raise ValueError(f"session_ttl is {session_ttl:g} s: a session is kept for 1 to 86,400 s")
-        self._target = checked_target(addresses)
-        self._addresses = () if isinstance(self._target, Path) else self._target
+        self._target = None if addresses is None else checked_target(addresses)
+        self._addresses = self._target if isinstance(self._target, tuple) else ()
         if tls is not None and dialer is not None:
             raise ValueError(
                 "tls has no effect with a custom dialer: give it to the dialer, or give no dialer"
@@ -184,11 +191,18 @@ class Client(Calls):
         require_asyncio("Client", USE_BLOCKING_CLIENT)
         keep_time_running(asyncio.get_running_loop())
         refuse_if_importing()
-        self._addresses = checked_addresses(self._target)
+        target, tls = self._target, self._tls
+        if target is None:
+            found = find_cluster()
+            target, tls = (
+                Path(found.target) if found.is_directory else checked_target(found.target),
+                tls or found.tls_files(),
+            )
+        self._addresses = checked_addresses(target)
         self._check_addresses()
         self._forks_at_open = fork_count()
         if self._dialer is None or self._dialer is self._own_dialer:
-            self._dialer = self._own_dialer = self._default_dialer()
+            self._dialer = self._own_dialer = _default_dialer(tls, is_local=isinstance(target, Path))
         self._loop = asyncio.get_running_loop()
         self._tasks = await asyncio.TaskGroup().__aenter__()
         self._router = Router(self._addresses, self._dialer, self._random, self._options, self._tasks)
@@ -240,6 +254,18 @@ class Client(Calls):
             ]
         names = (StableName.of(target.name, shard, target.shards) for shard in range(target.shards))
         return [self.machine(name) for name in names] or [self]
+
+    async def health(self, timeout: Duration = 3.0) -> Health:
+        """Check whether the cluster serves this client. The result is true if it does, and otherwise says why not.
+
+        The check reads from every state machine, or from the selected one, and writes nothing. It needs no role.
+
+        Example:
+            if not (health := await client.health()):
+                print(health.problems)
+        """
+        seconds, router = to_seconds(timeout), self._root._running_router()
+        return await check_health(router, self._name, seconds, min(seconds, self._options.limits.ping_after))
 
     def pipeline(self) -> Pipeline:
         """Create a pipeline, whose commands are applied in call order. Close the pipeline before the client.
@@ -407,13 +433,6 @@ class Client(Calls):
         random = Random(self._random.getrandbits(64))
         return self._running_router().new_engine(OrderedEngine, options, self._dialer, random, on_directory)
 
-    def _default_dialer(self) -> Dialer:
-        if self._tls is not None:
-            self._tls.check()  # fail now, instead of later in a background task
-        elif os.environ.get(CA_VARIABLE) and not isinstance(self._target, Path):  # a local cluster has no TLS
-            return OptionalTlsDialer(_new_dialer)
-        return _new_dialer(self._tls)
-
 
 def client_of_node(address: str, dialer: Dialer) -> Client:
     """Return a client that stays at one node, except for the calls that a split passes on to placed groups."""
@@ -429,6 +448,14 @@ def reflected_for(client: Client, method: Call | None = None, body: bytes = b"")
     except (ShardedMachine, NotShardable):
         return 0
     return 0 if engine is None else engine.reflected
+
+
+def _default_dialer(tls: TlsFiles | None, *, is_local: bool) -> Dialer:
+    if tls is not None:
+        tls.check()  # fail now, instead of later in a background task
+    elif os.environ.get(CA_VARIABLE) and not is_local:  # a local cluster has no TLS
+        return OptionalTlsDialer(_new_dialer)
+    return _new_dialer(tls)
 
 
 def _new_dialer(tls: TlsFiles | None) -> Dialer:

@@ -92,11 +92,15 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
         temporary = directory / (FILE + ".new")
         try:
+            is_new = not (directory / FILE).exists()
             with temporary.open("wb") as file:
                 file.write(msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n")
                 file.flush()
                 sync_file(file.fileno())
             temporary.replace(directory / FILE)
+            if is_new:
+                with suppress(OSError), (directory / ".gitignore").open("x") as ignored:
+                    ignored.write("# The data of a local raftlog cluster.\n*\n")
             sync_directory(directory)
         except OSError as error:
             raise ClusterFailed(f"{directory} cannot be used: {error.strerror}") from None

@@ -32,6 +32,10 @@ _INTERRUPT_SECONDS = 0.5
 """The max time for which a blocked caller can miss a KeyboardInterrupt."""
 
 
+class ClientEnded(RuntimeError):
+    """The client's thread has ended, so nothing more can run on it."""
+
+
 class ClientThread:
     """An asyncio client and the thread that runs it, from `start` until `close`, in a single process.
 
@@ -119,7 +123,7 @@ class ClientThread:
         return True
 
     def _ended_error(self) -> RuntimeError:
-        error = RuntimeError("the client's thread has ended")
+        error = ClientEnded("the client's thread has ended")
         error.__cause__ = self._failure
         return error
 
@@ -248,8 +252,16 @@ class ClientThreads:
     Invariant: each process has at most one running `ClientThread` here, and never touches a parent process's thread.
     """
 
-    def __init__(self, make: Callable[[], ClientThread], *, survives_forks: bool) -> None:
-        """Store the thread factory. `survives_forks` says whether each client from `make` opens its own connections."""
+    def __init__(
+        self, make: Callable[[], ClientThread], *, survives_forks: bool, is_discovered: bool = False
+    ) -> None:
+        """Store the thread factory.
+
+        `survives_forks` says whether each client from `make` opens its own connections, and `is_discovered` whether
+        each looks for its cluster.
+        """
+        if is_discovered:
+            _discovering.add(self)
         self._make = make
         self._survives_forks = survives_forks
         self._threads: dict[int, ClientThread] = {}
@@ -335,6 +347,13 @@ def _close_all() -> None:
         thread.join(deadline - monotonic_seconds())
 
 
+def close_discovering_clients() -> None:
+    """Close the clients without addresses, because the cluster to find has changed. Their next calls reopen them."""
+    for threads in list(_discovering):
+        threads.close()
+
+
+_discovering = weakref.WeakSet[ClientThreads]()
 _without_block = weakref.WeakKeyDictionary[ClientThread, tuple[int, dict[int, ClientThread]]]()
 """The client threads opened outside a `with` block, each with its `fork_count()` and the dict that holds it."""
 _AT_EXIT = AtExit(_close_all)

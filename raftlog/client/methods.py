@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from functools import partial
+from sys import modules
 from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
 from raftlog.client.dial_queue import place_to_read
@@ -16,6 +17,7 @@ from raftlog.client.engine.blocking_attempts import RunOnLoop
 from raftlog.client.engine.pending_calls import COMMAND, SPLIT_MEANWHILE, CallState, PendingCall
 from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.router import Router, Routes
+from raftlog.client.tracing import API_MODULE, CallSpan, is_tracing
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import GroupId
 from raftlog.machine.builtin.sessions import NOT_RUN
@@ -39,6 +41,7 @@ from raftlog.machine.state_machine import GROUPS
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import MISROUTED
+from raftlog.util.units import Duration, to_seconds
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -61,7 +64,7 @@ class Calls:
     that caller's call. If the call has not been sent yet, it is never sent.
 
     Example:
-        impatient = client.options(deadline=2.0)
+        impatient = client.options(deadline=timedelta(seconds=2))
         await impatient.call(Counter.add, 3)
     """
 
@@ -69,7 +72,7 @@ class Calls:
         self,
         routes: Callable[[], Routes],
         *,
-        deadline: float,
+        deadline: Duration,
         level: Level,
         machine: int,
         version: int,
@@ -80,7 +83,7 @@ class Calls:
 
         `name` selects a state machine; if empty, each call is routed by its method's class.
         """
-        if deadline <= 0:
+        if (deadline := to_seconds(deadline)) <= 0:
             raise ValueError(f"the deadline must be more than 0 s, not {deadline} s")
         if idempotency_key == "":
             raise ValueError("the idempotency key is empty: give a non-empty string")
@@ -103,12 +106,12 @@ class Calls:
     def options(
         self,
         *,
-        deadline: float | None = None,
+        deadline: Duration | None = None,
         level: Level | None = None,
         machine: int | None = None,
         idempotency_key: str | None = None,
     ) -> "Calls":
-        """Return a view of this client with a different deadline in seconds, consistency level or machine id.
+        """Return a view of this client with a different deadline, consistency level or machine id.
 
         With an `idempotency_key`, a command is applied once, however often and from whichever process you send it.
         A repetition returns the first result or declared error, and any other command with that key raises
@@ -119,7 +122,7 @@ class Calls:
         are dropped, and a repetition then raises `AnswerGone`.
 
         Example:
-            await client.options(deadline=2.0).call(Counter.add, 3)
+            await client.options(deadline=timedelta(seconds=2)).call(Counter.add, 3)
             await client.options(idempotency_key=f"order {order.id}").call(Shop.sell, order.item)
         """
         return Calls(
@@ -136,7 +139,7 @@ class Calls:
         """Return a view of this client whose queries use the consistency level `level`.
 
         Example:
-            await client.at(Level.bounded(0.5)).call(Counter.read)
+            await client.at(Level.LOCAL).call(Counter.read)
         """
         return self.options(level=level)
 
@@ -169,7 +172,11 @@ class Calls:
         body, level = spec.encode(*args, **kwargs), self._query_level() if spec.is_query else COMMAND
         if spec.has_rules:  # converting here would change the amounts and keys of existing programs
             check_unconverted(spec, *args, **kwargs)
-        if self._key or (engine := self._routes().engine(self._route_name, spec, body)) is None:
+        if (
+            self._key
+            or (API_MODULE in modules and is_tracing())
+            or (engine := self._routes().engine(self._route_name, spec, body)) is None
+        ):
             return decode_result(method, await self._run(body, level, spec))
         call, answer = engine.queue_call(body, level, self._deadline, self._machine, spec.version, spec)
         try:
@@ -185,7 +192,7 @@ class Calls:
             return value
         # The client's directory was outdated, and the call had no effect. Route it again, with the same deadline.
         if result is MISROUTED:
-            result = await self._run(body, level, spec, call.deadline)
+            result = await self._deliver(body, level, spec, call.deadline)
         return decode_result(method, result)
 
     async def call_with_position(
@@ -208,15 +215,18 @@ class Calls:
         if not is_query(query):
             raise TypeError(f"{query.name} is a command: only a query's result has a position")
         result, position, expires_at = MISROUTED, BEGINNING, _now() + self._deadline
-        while result is MISROUTED:
-            if isinstance(found := await self._find_engines(query.call, body, expires_at), Result):
-                return decode_result(query, found), position
-            if isinstance(found, list):
-                answers = await self._read_shards(found, query, body, expires_at)
-                result = merge_results(query.call, body, [result for result, _ in answers])
-                position = self._routes().combine_positions([position for _, position in answers])
-            else:
-                result, position = await self._read_with_position(found, query, body, expires_at)
+        with CallSpan(query.call) as span:
+            while result is MISROUTED:
+                if isinstance(found := await self._find_engines(query.call, body, expires_at), Result):
+                    result = found
+                    break
+                if isinstance(found, list):
+                    answers = await self._read_shards(found, query, body, expires_at)
+                    result = merge_results(query.call, body, [result for result, _ in answers])
+                    position = self._routes().combine_positions([position for _, position in answers])
+                else:
+                    result, position = await self._read_with_position(found, query, body, expires_at)
+            span.record([result])
         return decode_result(query, result), position
 
     async def _read_shards(
@@ -257,19 +267,8 @@ class Calls:
             encode_call(method, *args, **kwargs),
             self._query_level() if is_query(method) else COMMAND,
         )
-        results, expires_at = [MISROUTED], _now() + self._deadline
-        while MISROUTED in results:
-            if isinstance(
-                found := await self._find_engines(method.call, body, expires_at, all_shards=True), Result
-            ):
-                return [
-                    decode_result(method, await self._or_stored_result(found, body, method.call, expires_at))
-                ]
-            if isinstance(found, list):
-                by_group = await self._send_to_each(found, body, level, method.call, expires_at)
-                results = [by_group[group] for group in sorted(by_group)]
-            else:
-                results = [await self._send(found, body, level, method.call, expires_at)]
+        with CallSpan(method.call) as span:
+            span.record(results := await self._run_in_all_shards(body, level, method.call))
         outcomes = [outcome_of(method, result) for result in results]
         errors = {shard: error for shard, error in enumerate(outcomes) if not isinstance(error, Ok)}
         if not errors:
@@ -285,6 +284,20 @@ class Calls:
             raise error
         reason = partial_command_reason(len(outcomes) - len(errors), len(outcomes), shard, str(error))
         raise CallUnknown(method.call.where, Refusal(reason)) from error
+
+    async def _run_in_all_shards(self, body: bytes, level: Level | None, method: Call) -> list[Result]:
+        results, expires_at = [MISROUTED], _now() + self._deadline
+        while MISROUTED in results:
+            if isinstance(
+                found := await self._find_engines(method, body, expires_at, all_shards=True), Result
+            ):
+                return [await self._or_stored_result(found, body, method, expires_at)]
+            if isinstance(found, list):
+                by_group = await self._send_to_each(found, body, level, method, expires_at)
+                results = [by_group[group] for group in sorted(by_group)]
+            else:
+                results = [await self._send(found, body, level, method, expires_at)]
+        return results
 
     async def _send_to_each(
         self, engines: Sequence[Engine], body: bytes, level: Level | None, method: Call, expires_at: float
@@ -345,9 +358,9 @@ class Calls:
             )
         for start in range(0, len(arguments), CALLS_PER_CHUNK):
             bodies = [encode_call(method, *args) for args in arguments[start : start + CALLS_PER_CHUNK]]
-            outcomes += [
-                outcome_of(method, result) for result in await self._run_bulk(bodies, level, method.call)
-            ]
+            with CallSpan(method.call, len(bodies)) as span:
+                span.record(results := await self._run_bulk(bodies, level, method.call))
+            outcomes += [outcome_of(method, result) for result in results]
         return outcomes
 
     @overload
@@ -403,7 +416,7 @@ class Calls:
                 result = attempts.run(call, lambda: route() is engine, run_on_loop)
                 if result is not None and result is not MISROUTED:
                     return result
-        return run_on_loop(self._run(body, level, method, expires_at))
+        return run_on_loop(self._deliver(body, level, method, expires_at))
 
     async def _find_engines(
         self, method: Call | None, body: bytes, expires_at: float, *, all_shards: bool = False
@@ -438,7 +451,13 @@ class Calls:
             )
         return engine.run_call(body, level, timeout, self._machine, version, method)
 
-    async def _run(
+    async def _run(self, body: bytes, level: Level | None, method: Call | None) -> Result:
+        """Run one encoded call as a span of the application's trace."""
+        with CallSpan(method) as span:
+            span.record([result := await self._deliver(body, level, method)])
+        return result
+
+    async def _deliver(
         self, body: bytes, level: Level | None, method: Call | None, expires_at: float | None = None
     ) -> Result:
         """Route one encoded call and return its result. Route the call again whenever it reaches the wrong group."""
@@ -543,7 +562,7 @@ class Calls:
         }
         try:
             for position in merged:  # only now, because a shard that is down uses up the deadline
-                results[position] = await self._run(bodies[position], level, method, expires_at)
+                results[position] = await self._deliver(bodies[position], level, method, expires_at)
             for engine, positions in batches.items():
                 for position, result in zip(positions, await pending[engine].answer, strict=True):
                     results[position] = result
@@ -557,7 +576,7 @@ class Calls:
 async def run_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: KeyId | None = None) -> Result:
     """Run an encoded call for a node's HTTP port, and return its encoded result. `calls` must be a view of its own."""
     calls._key_alias = key_alias
-    return await calls._run(body, calls._query_level() if method.is_query else COMMAND, method)
+    return await calls._deliver(body, calls._query_level() if method.is_query else COMMAND, method)
 
 
 async def probe_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: KeyId | None = None) -> Result:

@@ -2,22 +2,26 @@
 
 from dataclasses import dataclass, field
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.builtin.sessions import DEFAULT_TTL
 from raftlog.transport.client.frames import Routing
 from raftlog.util.aliases import former_keywords
+from raftlog.util.units import Duration, to_seconds
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientLimits:
-    """A client's flow control limits, in bytes or calls, and timeouts, in seconds. The defaults fill a gigabit link.
+    """A client's flow control limits, in bytes or calls, and timeouts. The defaults fill a gigabit link.
+
+    Give a timeout as a `timedelta`. Its attribute has the seconds.
 
     Invariants: `frame_bytes <= window_bytes`; `ping_after < silence_timeout`; `spread` is below the 8,192 results
     that a node keeps per session, or later results could evict the result of a slow call.
 
     Example:
-        client = Client(addresses, limits=ClientLimits(silence_timeout=10.0))
+        client = Client(addresses, limits=ClientLimits(silence_timeout=timedelta(seconds=10)))
     """
 
     window_calls: int = 4_096
@@ -55,7 +59,28 @@ class ClientLimits:
     Further threads share one connection, which batches their calls. That gives more throughput, but a higher latency.
     """
 
+    if TYPE_CHECKING:
+
+        def __init__(
+            self,
+            *,
+            window_calls: int = ...,
+            window_bytes: int = ...,
+            frame_bytes: int = ...,
+            call_bytes: int = ...,
+            spread: int = ...,
+            ping_after: Duration = ...,
+            silence_timeout: Duration = ...,
+            dial_timeout: Duration = ...,
+            refusal_timeout: Duration = ...,
+            avoid: Duration = ...,
+            drain: Duration = ...,
+            blocking_links: int = ...,
+        ) -> None: ...
+
     def __post_init__(self) -> None:
+        for name in ("ping_after", "silence_timeout", "dial_timeout", "refusal_timeout", "avoid", "drain"):
+            object.__setattr__(self, name, to_seconds(getattr(self, name)))
         if not 0 < self.frame_bytes <= self.window_bytes:
             raise ValueError(
                 f"frame_bytes {self.frame_bytes} must be positive and at most window_bytes {self.window_bytes}"

@@ -150,7 +150,7 @@ class Router:
         self.tasks = tasks
         """The client's task group, which ends with the client's `async with` block."""
         self._links = SharedLinks(dialer, tasks, options.limits.silence_timeout)
-        self._probes = ProbeStreams(dialer, tasks, options.limits) if options.follow else None
+        self.probes = ProbeStreams(dialer, tasks, options.limits) if options.follow else None
         self._engines: dict[GroupId, tuple[Engine, asyncio.Task[None]]] = {}
         self._routes: dict[tuple[str, str], Engine] = {}
         self._sharded: dict[tuple[str, str], Target] = {}
@@ -286,6 +286,11 @@ class Router:
                     continue
             end = self.combine_positions(positions) if is_sharded else positions[0]
             return engines[0].cluster_id, groups[0], end
+
+    @staticmethod
+    def has_directory_support(failed: Result) -> bool:
+        """Return whether a failure of `refresh` has another cause than a release without a directory."""
+        return failed is not _NO_NAMES
 
     def combine_positions(self, positions: Sequence[Position]) -> Position:
         """Return the position in all shards, given the position of each group that serves a state machine."""
@@ -507,7 +512,7 @@ class Router:
                 limits, ping_after=limits.ping_after / 2, silence_timeout=limits.silence_timeout * 2 / 3
             )
             options = replace(options, limits=limits, follow=True)
-        return kind(self._addresses, dialer, random, options, on_directory, picker, self._probes)
+        return kind(self._addresses, dialer, random, options, on_directory, picker, self.probes)
 
     def _start(self, options: EngineOptions, dialer: Dialer, random: Random) -> Engine:
         engine = self.new_engine(Engine, options, dialer, random, self.update_directory)
@@ -536,8 +541,8 @@ class Router:
             finishing = {engine for engine, _ in self._engines.values() if engine.finish()}
         finally:
             self._stopped = True
-            if self._probes is not None:
-                self._probes.close()
+            if self.probes is not None:
+                self.probes.close()
             for engine, runner in self._engines.values():
                 if engine not in finishing:
                     runner.cancel()

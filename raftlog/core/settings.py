@@ -19,7 +19,7 @@ clock up to a twelfth too fast or too slow, so two clock rates may differ by 13 
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The timeouts (in microseconds) and size limits (in bytes) of one Raft core.
+    """The timeouts (as `timedelta`s, or in microseconds) and size limits (in bytes) of one Raft core.
 
     Invariants: `heartbeat * 3 <= election_timeout`; `max_append <= max_inflight <= max_unapplied`.
     """
@@ -42,6 +42,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether, under load, followers outside the fastest quorum get entries in batches, five per heartbeat interval."""
 
     def __post_init__(self) -> None:
+        convert_to_microseconds(self, "election_timeout", "heartbeat")
         if self.heartbeat <= 0 or self.heartbeat * 3 > self.election_timeout:
             raise ValueError(
                 f"heartbeat {self.heartbeat / 1000:g} ms must be positive and at most a third of the election timeout,"
@@ -81,3 +82,11 @@ def next_aligned_heartbeat(now: Micros, interval: Micros) -> Micros:
     All groups of a node send heartbeats at these times, so that one packet per peer carries them all.
     """
     return now + interval - now % interval
+
+
+def convert_to_microseconds(settings: msgspec.Struct, *names: str) -> None:
+    """Replace each `timedelta` in these fields of a new, frozen struct by its microseconds."""
+    for name in names:
+        value = getattr(settings, name)
+        if hasattr(value, "total_seconds"):  # the core imports no module with a clock
+            msgspec.structs.force_setattr(settings, name, round(value.total_seconds() * 1_000_000))

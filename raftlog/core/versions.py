@@ -134,6 +134,8 @@ JUDGES_FINAL_STATE = 11
 """The first level at which a mistyped value fails a command only if the command leaves the value in the state."""
 STORES_WHOLE_ROWS = 11
 """The first level at which a change of a row is stored, or lasts for the whole call, or fails the command."""
+HAS_NOW = 11
+"""The first level at which commands may read `Context.now`."""
 REMEMBERS_ROLLBACKS = 11
 """The first level at which sessions and idempotency keys store whether a command with a fault was rolled back."""
 CHECKS_MIGRATED_VALUES = 11

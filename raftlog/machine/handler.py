@@ -16,6 +16,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.annotations import hints_of, signature_of
+from raftlog.util.units import Duration, to_seconds
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -91,7 +92,7 @@ _HANDLERS = WeakKeyDictionary[type, dict[str, Handler]]()
 
 
 def handler(
-    machine: type[StateMachine], *, name: str = "", timeout: float = 60.0, max_backlog: int = MAX_BACKLOG
+    machine: type[StateMachine], *, name: str = "", timeout: Duration = 60.0, max_backlog: int = MAX_BACKLOG
 ) -> Callable[[F], F]:
     """Run an async function for each event of a state machine, on the leader, at least once and in order.
 
@@ -103,7 +104,7 @@ def handler(
         machine: the class that emits the events. Its module or package must define or import the handler.
             Subclasses inherit the handler.
         name: the name under which the cluster keeps the unhandled events; by default the function's name.
-        timeout: the seconds after which an attempt is cancelled, and counts as failed.
+        timeout: the time after which an attempt is cancelled, and counts as failed.
         max_backlog: the number of unhandled events at which the state machine, or the shard, rejects commands as busy.
 
     Raises:
@@ -116,8 +117,9 @@ def handler(
     """
     if StateMachine not in getattr(machine, "__mro__", ()):
         raise MachineRefused("a handler needs its class: write @handler(YourMachine) below the class")
-    if not 0 < timeout < math.inf or type(max_backlog) is not int or not 0 < max_backlog < 1 << 32:
-        raise MachineRefused("a handler needs a positive timeout in seconds, and a positive max_backlog")
+    seconds = to_seconds(timeout)
+    if not 0 < seconds < math.inf or type(max_backlog) is not int or not 0 < max_backlog < 1 << 32:
+        raise MachineRefused("a handler needs a positive timeout, and a positive max_backlog")
 
     def register(function: F) -> F:
         own_name = name or getattr(function, "__name__", "")
@@ -143,7 +145,7 @@ def handler(
             raise MachineRefused(f"{where} must take (event) or (event, delivery)")
         kinds = _event_types(where, machine, function, parameters[0].name)
         own[own_name] = Handler(
-            machine, own_name, function, kinds, len(parameters) == 2, timeout, max_backlog
+            machine, own_name, function, kinds, len(parameters) == 2, seconds, max_backlog
         )
         return function
 

@@ -422,6 +422,27 @@ class _Integer(_Scalar):
         return components.refer(int, "Integer", lambda: {"description": about, "anyOf": [number, text]})
 
 
+class _Milliseconds(_Integer):
+    """A duration that is sent as an integer, and may be written with a unit."""
+
+    def __init__(self, node: shapes.IntType) -> None:
+        super().__init__(node)
+        self.name, self.expected = "duration", 'a duration such as "60s"'
+
+    def _read(self, data: int | Decimal | str) -> Any:
+        if isinstance(data, str) and not self.claims(data):
+            try:
+                data = -(-round(parse_duration(data, unit=None) * 1_000_000) // 1000)
+            except (ValueError, OverflowError) as error:
+                raise BadJson(str(error)) from None
+        return super()._read(data)
+
+    def schema(self, components: Components, *, is_input: bool) -> Schema:
+        number = super().schema(components, is_input=is_input)
+        about = 'A duration such as "60s". A number counts milliseconds.'
+        return {"description": about, "anyOf": [{"type": "string"}, number]} if is_input else number
+
+
 class _Float(_Scalar):
     def __init__(self, node: shapes.FloatType) -> None:
         super().__init__(node, float, "a number", (int, Decimal, str), type="number", format="double")
@@ -946,6 +967,8 @@ def _form(node: shapes.Type) -> Form:
 
 def _msgspec_form(node: shapes.Type) -> Form:
     match node:
+        case shapes.Metadata(type=shapes.IntType() as inner, extra={"unit": "ms"}):
+            return _Milliseconds(inner)
         case shapes.Metadata(type=inner):
             return _form(inner)
         case shapes.NoneType():

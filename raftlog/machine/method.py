@@ -92,7 +92,9 @@ class Method(Generic[Direct, Wire, R_co]):
             )
         self.function: Callable[..., R_co] = with_limited_cache(function)
         self.direct: Callable[..., R_co] | None = None
-        """What a direct call runs in place of `function`, if the method belongs to an atomic class."""
+        """What a direct call runs in place of `function`, if the method belongs to an atomic class or has `convert`."""
+        self.convert: Callable[..., tuple[object, ...]] | None = None
+        """Turns a Python caller's arguments into those to encode (`statemachines.arguments`)."""
         self.name: str = function.__name__
         """The wire id."""
         self.aliases = aliases
@@ -375,6 +377,7 @@ class Call:
             None if method.shard_by is None else ShardRule(self.where, self.shapes[0], method.shard_by)
         )
         self.merge = method.merge
+        self._convert = method.convert
         # Arguments: objects need a check for data loss, and forbidden defaults must be omitted.
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
         has_objects = any(contains(hints[name], OBJECT_TYPES) for name in self.names)
@@ -459,6 +462,8 @@ class Call:
             TypeError: arguments are missing or surplus, cannot be encoded, or would arrive changed.
         """
         try:
+            if self._convert is not None:
+                return self._encode(self.shapes[0](*self._convert(*args, **kwargs)))
             return self._encode(self.shapes[0](*args, **kwargs))
         except (TypeError, OverflowError, UnicodeEncodeError) as error:  # the last for a lone surrogate
             raise self._cannot_encode(error) from None

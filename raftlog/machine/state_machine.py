@@ -6,7 +6,7 @@ the end keep classes working that define the members of `protocols` under their 
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from random import Random
 from typing import Any, ClassVar, TypeAlias
@@ -15,6 +15,7 @@ from uuid import UUID
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.versions import (
+    HAS_NOW,
     HAS_TIMERS,
     HAS_UNIQUE_IDS,
     KEEPS_EFFECTS,
@@ -41,6 +42,7 @@ from raftlog.machine.timer_requests import (
 from raftlog.machine.undo import Undo
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
+from raftlog.util.units import Duration, to_seconds
 
 SESSIONS = 0
 """The number of the session table in every group."""
@@ -52,6 +54,7 @@ TIMERS = 3
 """The number of the timer table in every group."""
 OUTBOX = 4
 """The number of the outbox in every group."""
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 MALFORMED_VERSION = 0
 """The command version that marks a command which matched no method when it entered the log.
 
@@ -67,7 +70,7 @@ class Context:
     Example:
         @command
         def reserve(self, context: Context, seat: str) -> None:
-            self.reserved_at[seat] = context.log_time
+            self.reserved_at[seat] = context.now
             context.call_after(timedelta(minutes=10), self.release, seat)
     """
 
@@ -169,6 +172,16 @@ class Context:
         return bool(self._session) and not (self.by_own_node and self.level >= KNOWS_CALLERS)
 
     @property
+    def now(self) -> datetime:
+        """`log_time` as a `datetime` in UTC, equal on all replicas. Use this property in place of `datetime.now()`.
+
+        Raises:
+            RuntimeError: some members still run a release without this property.
+        """
+        self._require_level("now", HAS_NOW)
+        return _EPOCH + timedelta(microseconds=self.log_time)
+
+    @property
     def monotonic(self) -> Micros:
         """Microseconds on the clock for durations, such as leases, timeouts and expiry; equal on all replicas.
 
@@ -199,14 +212,16 @@ class Context:
         Example:
             self.orders[context.unique_id] = order
         """
-        if self.level < HAS_UNIQUE_IDS:
-            raise RuntimeError(
-                f"unique_id needs feature level {HAS_UNIQUE_IDS}, and the cluster is at {self.level}: "
-                "upgrade all its members"
-            )
+        self._require_level("unique_id", HAS_UNIQUE_IDS)
         # States store these ids, so no release may change the hash. A restored log reuses positions, at later times.
         place = b"%d %d %d %d" % (self.group, self.index, self.ordinal, self.log_time)
         return UUID(bytes=blake2b(place, digest_size=16).digest(), version=4)
+
+    def _require_level(self, name: str, level: int) -> None:
+        if self.level < level:
+            raise RuntimeError(
+                f"{name} needs feature level {level}, and the cluster is at {self.level}: upgrade all its members"
+            )
 
     @property
     def random(self) -> Random:
@@ -404,7 +419,7 @@ class AnswerLater(BaseException):
     def __init__(
         self,
         wait: Callable[[Callable[[], object]], object],
-        seconds: float,
+        seconds: Duration,
         on_timeout: Callable[[], object],
     ) -> None:
         """Describe what the query waits for.
@@ -418,7 +433,7 @@ class AnswerLater(BaseException):
         """
         super().__init__("the answer has to wait")
         self.wait = wait
-        self.seconds = seconds
+        self.seconds = to_seconds(seconds)
         self.on_timeout = on_timeout
 
 

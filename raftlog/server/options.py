@@ -25,6 +25,7 @@ from raftlog.storage.local_disk import LocalDisk
 from raftlog.transport.peer.handshake import SUPPORTED_PROTOCOLS, ProtocolRange
 from raftlog.transport.tls import TlsFiles
 from raftlog.util.failpoints import INERT, Failpoints
+from raftlog.util.units import Duration, to_seconds
 
 _NAME = re.compile(r"\A[A-Za-z0-9._-]{1,64}\Z")
 
@@ -143,14 +144,14 @@ class ServeOptions:
     """The name of your release, equal on all hosts. A new name is a deployment, whatever else has changed."""
     per_host: str = ""
     """Comma-separated modules, libraries and data files that differ between hosts on purpose."""
-    check_seconds: float = 10.0
+    check_seconds: Duration = 10.0
     """Seconds to spend comparing a changed class with its predecessor. 0 disables the check.
 
     The newest commands are compared even if that takes longer.
     """
     explains_faults: bool = False
     """For development: callers get the text and the line of an undeclared exception, which may reveal secrets."""
-    drain_seconds: float = 5.0
+    drain_seconds: Duration = 5.0
     """Max seconds that a shutdown waits for requests in flight."""
     disk_factory: DiskFactory = LocalDisk
     failpoints: Failpoints = INERT
@@ -160,6 +161,8 @@ class ServeOptions:
     """`level` and `speaks` are for tests that simulate another release: its feature level and protocol versions."""
 
     def __post_init__(self) -> None:
+        for name in ("check_seconds", "drain_seconds"):
+            object.__setattr__(self, name, to_seconds(getattr(self, name)))
         # Every port beyond loopback needs TLS, unless the operator opts out.
         for purpose, address in (
             ("", self.listen),

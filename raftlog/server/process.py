@@ -25,6 +25,7 @@ from raftlog.util.picklable_error import Portable
 from raftlog.util.process_limits import raise_file_limit
 from raftlog.util.text import describe_error, error_location
 from raftlog.util.tracebacks import leaf_errors
+from raftlog.util.units import to_seconds
 
 EXPECTED_ERRORS = (
     CannotServe,
@@ -80,7 +81,7 @@ async def _serve(options: ServeOptions, parent_fd: int | None) -> None:
     stop = _Stop()
     _install_signal_handlers(stop)
     if parent_fd is not None:
-        _watch_parent(parent_fd, stop, options.drain_seconds + _ORPHAN_SECONDS)
+        _watch_parent(parent_fd, stop, to_seconds(options.drain_seconds) + _ORPHAN_SECONDS)
     async with AsyncExitStack() as stack:
         server = Server(options, on_event=log_event, owns_process=True)
         try:

@@ -41,6 +41,7 @@ from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
 from raftlog.transport.peer.connection_log import OnEvent, ignore
 from raftlog.util.clock import Clock, SystemClock
 from raftlog.util.process_limits import enlarge_thread_stacks
+from raftlog.util.units import to_seconds
 
 if TYPE_CHECKING:
     from raftlog.client import Client
@@ -327,7 +328,7 @@ class Server:
             await self._http.close()
         await self._enrollment.close()
         if error is None:
-            await self._runner.drain(self.options.drain_seconds)
+            await self._runner.drain(to_seconds(self.options.drain_seconds))
         for front_end in self._front_ends:
             await front_end.close()  # kept open while draining, to redirect its clients
         await self._port.end_streams()

@@ -46,6 +46,7 @@ from raftlog.upgrade.code_era import CodeEra, has_sources_of, last_era
 from raftlog.upgrade.source_store import CodeUnusable, SourceStore, read_stored_class, remove_ended_code
 from raftlog.upgrade.stored_codes import ACCEPT_RESULTS
 from raftlog.util.resource_errors import one_thread_executor
+from raftlog.util.units import to_seconds
 from raftlog.util.worker import NotImportable
 
 if TYPE_CHECKING:
@@ -398,7 +399,7 @@ class MachineCheck:
         shards: int = 0,
     ) -> None:
         """Prepare the check. `routing` has the stored classes by which the node has routed calls to the `shards`."""
-        self._seconds = options.check_seconds
+        self._seconds = to_seconds(options.check_seconds)
         self._directory = directory
         self._start = start
         self._machine = machine

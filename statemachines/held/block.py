@@ -16,7 +16,7 @@ from dataclasses import replace
 from types import CodeType, FrameType, TracebackType
 from weakref import WeakValueDictionary
 
-from raftlog import BlockingCalls, Client
+from raftlog import BlockingCalls, Client, Duration, to_seconds
 from statemachines.held import blocking_bridge
 from statemachines.held.acquisition import LockRequest
 from statemachines.held.blocking_bridge import Blocking
@@ -38,10 +38,10 @@ def held(
     client: Client | Blocking,
     name: str,
     *,
-    ttl: float = TTL,
-    timeout: float | None = None,
+    ttl: Duration = TTL,
+    timeout: Duration | None = None,
     value: str | None = None,
-    at_least: float = 0.0,
+    at_least: Duration = 0.0,
     interrupt: bool = True,
     on_lost: Callable[[], object] | None = None,
 ) -> "LockContext":
@@ -64,13 +64,13 @@ def held(
     Args:
         client: a client of a cluster that runs `Locks`. If there are several, pass `client.machine("name")`.
         name: the name of the lock.
-        ttl: the lease in seconds. A dead holder blocks other clients for this long. A live holder survives a
+        ttl: the length of the lease. A dead holder blocks other clients for this long. A live holder survives a
             cluster outage of 0.7 times this duration.
-        timeout: seconds to wait while another client holds the lock. 0 means do not wait; None means wait forever.
+        timeout: how long to wait while another client holds the lock. 0 means do not wait; None means wait forever.
             The first request always has the client's deadline.
         value: what `holder_of` and `watch_holder` report to other clients, such as an address. Defaults to
             `host:pid`. Like `name`, it may have up to 1,024 characters.
-        at_least: the min seconds for which the lock stays held, even if the block or the process ends sooner.
+        at_least: the min time for which the lock stays held, even if the block or the process ends sooner.
         interrupt: whether to interrupt the block when the lock is lost. A task is cancelled, and the main thread
             gets an exception as with Ctrl-C. Other threads and greenlets must call `lock.check()` instead.
         on_lost: a callback that runs once on the client's event loop if the lock is lost. It must not block or call
@@ -82,11 +82,17 @@ def held(
         LockLost: on exit, if the lock was lost during the block and the block raised no error of its own.
 
     Example:
-        async with held(client, "reports", ttl=30) as lock:
+        async with held(client, "reports", ttl=timedelta(seconds=30)) as lock:
             await write_reports(fencing_token=lock.token)
     """
     value = f"{socket.gethostname()}:{os.getpid()}" if value is None else value
-    request = LockRequest(name=name, value=value, ttl=ttl, timeout=timeout, at_least=at_least)
+    request = LockRequest(
+        name=name,
+        value=value,
+        ttl=to_seconds(ttl),
+        timeout=to_seconds(timeout),
+        at_least=to_seconds(at_least),
+    )
     return LockContext(client, request, interrupt=interrupt, on_lost=on_lost)
 
 

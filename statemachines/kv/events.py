@@ -3,9 +3,10 @@
 from typing import ClassVar
 
 from raftlog import Event
+from statemachines.kv.readable import ReadableOrAbsent
 
 
-class Changed(Event, gc=False):
+class Changed(ReadableOrAbsent, Event, gc=False):
     """A key was written or removed. Subscribers can select keys by prefix."""
 
     __module__ = "statemachines.kv"

@@ -26,9 +26,11 @@ from raftlog import (
     CallForbidden,
     Client,
     Compacted,
+    Duration,
     Level,
     Position,
     has_shard_tag,
+    to_seconds,
 )
 from statemachines.kv import BulkDeleted, Changed, KeyValue, watch
 from statemachines.kv.follower import load_items
@@ -345,11 +347,11 @@ class LiveCopy(_Copy):
     async def __aexit__(self, *error: object) -> None:
         await self._stop()
 
-    async def wait_for(self, version: int, timeout: float | None = 10.0) -> None:
+    async def wait_for(self, version: int, timeout: Duration | None = 10.0) -> None:
         """Wait until the copy includes all changes up to `version`. A write outside the prefix may take a second.
 
         Raises:
-            TimeoutError: `timeout` seconds have passed.
+            TimeoutError: `timeout` has passed.
             RuntimeError: the copy or its client is closed.
 
         Example:
@@ -357,7 +359,7 @@ class LiveCopy(_Copy):
         """
         if self._needs_start:
             self._start_on_read()
-        await self._wait_for(version, timeout)
+        await self._wait_for(version, to_seconds(timeout))
 
 
 class BlockingLiveCopy(_Copy):
@@ -388,11 +390,11 @@ class BlockingLiveCopy(_Copy):
     def __exit__(self, *error: object) -> None:
         self.close()
 
-    def wait_for(self, version: int, timeout: float | None = 10.0) -> None:
+    def wait_for(self, version: int, timeout: Duration | None = 10.0) -> None:
         """Block until the copy includes all changes up to `version`, like `LiveCopy.wait_for`."""
         if self._needs_start:
             self._start_on_read()
-        self._on_loop(lambda _: self._wait_for(version, timeout))
+        self._on_loop(lambda _: self._wait_for(version, to_seconds(timeout)))
 
     def close(self) -> None:
         """Stop following the cluster. The contents stay readable."""

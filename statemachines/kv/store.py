@@ -22,6 +22,8 @@ from raftlog import (
     command,
     query,
 )
+from statemachines.arguments import converting
+from statemachines.kv import arguments
 from statemachines.kv.events import BulkDeleted, Changed
 from statemachines.kv.history import Bounds, BulkDeletion, History, Write, snapshot_records
 from statemachines.kv.index import LiveItems, cut_keys, cut_prefix
@@ -118,6 +120,9 @@ _PAST_ERRORS = NoHistory, NotKept
 class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     """An ordered map from str to bytes that emits a `Changed` event for every change.
 
+    A value may be given as text, which is stored as UTF-8. A TTL is a `timedelta` in Python, and text such as "60s"
+    elsewhere; a bare number counts milliseconds.
+
     A key with a TTL is removed by a timer, as if by `delete`, and stays visible until that timer runs. Writing the
     key without a TTL cancels the expiry. Time without a leader does not count towards a TTL. The same holds for leases.
 
@@ -134,9 +139,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     - `__bytes` is the `stored_size` of all keys, including those of the backlog.
 
     Example:
-        version = await client.call(KeyValue.put, "greeting", b"hello")
-        await client.call(KeyValue.set_if_version, "greeting", version, b"hi")
-        stored = await client.call(KeyValue.get, "greeting")  # stored.value == b"hi"
+        version = await client.call(KeyValue.put, "greeting", "hello")
+        await client.call(KeyValue.set_if_version, "greeting", version, "hi")
+        stored = await client.call(KeyValue.get, "greeting")  # stored.text == "hi", stored.value == b"hi"
     """
 
     __module__ = "statemachines.kv"  # clusters store this name
@@ -197,6 +202,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__was_temporary: bool | None = None
         """During `__replace`, whether the key was temporary before its expiry changed."""
 
+    @converting(arguments.put)
     @command(errors=(KeyTooLong, QuotaExceeded), shard_by="key")
     def put(self, context: Context, key: str, value: bytes) -> int:
         """Write a value and return its version."""
@@ -230,11 +236,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         context.emit(Changed(key, value, version), key, keep_on_error=True)
         return version
 
+    @converting(arguments.put_with_ttl)
     @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
     def put_with_ttl(
         self, context: Context, key: str, value: bytes, ttl: Ttl, if_version: int | None = None
     ) -> int:
-        """Write a value that expires after `ttl` milliseconds, and return its version.
+        """Write a value that expires after `ttl`, and return its version.
 
         With `if_version`, write only if the key is at that version (0 means absent).
         """
@@ -244,9 +251,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__require_room_for(context, key, value, has_ttl=True)
         return self.__replace(context, key, value, ttl)
 
+    @converting(arguments.set_ttl)
     @command(errors=(QuotaExceeded,), shard_by="key")
     def set_ttl(self, context: Context, key: str, ttl: Ttl | None) -> bool:
-        """Make a key expire in `ttl` milliseconds, or never if `ttl` is None, and return whether the key exists.
+        """Make a key expire after `ttl`, or never if `ttl` is None, and return whether the key exists.
 
         The key's version does not change. The key leaves its lease or session.
         """
@@ -276,6 +284,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self._remove(context, key)
         return True
 
+    @converting(arguments.compare_and_set)
     @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
     def compare_and_set(self, context: Context, key: str, expected: bytes | None, value: bytes | None) -> int:
         """Write `value` if the key's current value is `expected`, and return the new version.
@@ -288,6 +297,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise Mismatch(current.version if current is not None else 0)
         return self._set(context, key, value)
 
+    @converting(arguments.set_if_version)
     @command(errors=(KeyTooLong, Mismatch, QuotaExceeded), shard_by="key")
     def set_if_version(self, context: Context, key: str, version: int, value: bytes | None) -> int:
         """Write `value` if the key is at `version`, and return the new version.
@@ -298,6 +308,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self._require_version(key, version)
         return self._set(context, key, value)
 
+    @converting(arguments.txn)
     @command(
         errors=(*_PUT_ERRORS, NotANumber, Overflow),
         shard_by=lambda call: [*shard_keys(*call.conditions, *call.then, *call.otherwise)] or ANY_SHARD,
@@ -325,12 +336,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         results = self.__run(context, then if succeeded else otherwise)
         return TxnResult(succeeded, tuple(results), self._version)
 
+    @converting(arguments.put_many)
     @command(errors=_PUT_ERRORS, shard_by=lambda call: [*shard_keys(*call.puts)] or ANY_SHARD)
     def put_many(self, context: Context, puts: Puts) -> int:
         """Write up to 10,000 keys, all or nothing, and return the store's version.
 
         Example:
-            await client.call(KeyValue.put_many, [Put("color", b"red"), Put("token", b"s3cret", ttl=60_000)])
+            await client.call(KeyValue.put_many, [Put("color", "red"), Put("token", "s3cret", timedelta(hours=1))])
         """
         self.__run(context, puts)
         return self._version
@@ -356,12 +368,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         assert isinstance(result, Incremented)
         return result.value
 
+    @converting(arguments.grant_lease)
     @command(errors=(Unsupported, QuotaExceeded), shard_by=reject_lease)
     def grant_lease(self, context: Context, ttl: Ttl) -> int:
-        """Create a lease that ends with all its keys unless it is renewed every `ttl` milliseconds. Return its id.
+        """Create a lease that ends with all its keys unless it is renewed within each `ttl`. Return its id.
 
         Example:
-            lease = await client.call(KeyValue.grant_lease, 10_000)
+            lease = await client.call(KeyValue.grant_lease, timedelta(seconds=10))
             await client.call(KeyValue.put_many, [Put("web/1", b"10.0.0.1", lease=lease)])
             await client.call(KeyValue.renew_lease, lease)
         """
@@ -509,6 +522,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     # Past versions. In a sharded store, a call needs a key, a prefix with a {tag}, or a client of one shard.
 
+    @converting(arguments.keep_history)
     @command(errors=(Unsupported,))
     def keep_history(self, context: Context, limits: HistoryLimits | None) -> None:
         """Keep past versions from now on, or change their limits. None drops all past versions and keeps no more.

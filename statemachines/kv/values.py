@@ -1,13 +1,15 @@
 """The limits, errors, arguments and results of `KeyValue`. Import them from `statemachines.kv`."""
 
 from collections.abc import Sequence
-from datetime import UTC, datetime
-from typing import Annotated, Literal, TypeAlias
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias
 
 import msgspec
 
 import raftlog
 from raftlog import MachineError
+from statemachines.arguments import IN_MILLISECONDS
+from statemachines.kv.readable import ReadableOrAbsent, ReadableValue
 from statemachines.kv.version_ranges import FOREIGN_VERSION, may_be_in_range
 
 MAX_KEY = 1024
@@ -25,7 +27,7 @@ MAX_READ_BYTES = 8 << 20
 DEFAULT_QUOTA = 16 << 30
 """The quota of a new store in bytes. Nodes lower it to a quarter of their memory when the store grows large."""
 
-Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)]
+Ttl = Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL), IN_MILLISECONDS]
 Limit = Annotated[int, msgspec.Meta(ge=1, le=10_000)]
 Int64 = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 Size = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -153,7 +155,7 @@ class TooManyChanges(MachineError):
         )
 
 
-class Versioned(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Versioned(ReadableValue, msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A value with its version."""
 
     value: bytes
@@ -161,7 +163,7 @@ class Versioned(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The store's version when the value was written. Versions start at 1 and increase with every write."""
 
 
-class Item(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Item(ReadableValue, msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key with its value and version."""
 
     key: str
@@ -177,7 +179,7 @@ class Page(msgspec.Struct, frozen=True, array_like=True):
     """The `after` argument that fetches the next page, or None on the last page."""
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class Entry(ReadableOrAbsent, msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key with all that the store knows about it."""
 
     key: str
@@ -233,6 +235,10 @@ class IfValue(_Tagged, frozen=True, tag="value"):
     op: Comparison
     value: bytes | None
 
+    if TYPE_CHECKING:  # `statemachines.kv.arguments` converts the text
+
+        def __init__(self, key: str, op: Comparison, value: bytes | str | None) -> None: ...
+
 
 class IfVersion(_Tagged, frozen=True, tag="version"):
     """A condition that compares a key's version. An absent key has version 0."""
@@ -248,11 +254,22 @@ class Put(_Tagged, frozen=True, tag="put"):
     key: str
     value: bytes
     ttl: Ttl | None = None
-    """The milliseconds after which the key expires."""
+    """The time after which the key expires, as a `timedelta`. A number counts milliseconds."""
     lease: int | None = None
     """The lease with which the key ends."""
     session: bool = False
     """Whether the key ends with the calling client's session."""
+
+    if TYPE_CHECKING:  # `statemachines.kv.arguments` converts the text and the `timedelta`
+
+        def __init__(
+            self,
+            key: str,
+            value: bytes | str,
+            ttl: timedelta | int | None = None,
+            lease: int | None = None,
+            session: bool = False,
+        ) -> None: ...
 
 
 class Delete(_Tagged, frozen=True, tag="delete"):
@@ -307,7 +324,7 @@ class Incremented(_Tagged, frozen=True, tag="increment"):
     version: int
 
 
-class Got(_Tagged, frozen=True, tag="get"):
+class Got(ReadableOrAbsent, _Tagged, frozen=True, tag="get"):
     """The result of `Get`. An absent key has the value None and version 0."""
 
     key: str
@@ -348,12 +365,21 @@ class HistoryLimits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     versions: Annotated[int, msgspec.Meta(ge=1, le=10_000_000)] = 1_000_000
     """The max number of changes, of all keys together."""
     age: Ttl | None = 7 * 24 * 3600 * 1000
-    """The milliseconds for which a replaced value stays, or None for no limit. Time without a leader does not count."""
+    """How long a replaced value stays, as a `timedelta` or in milliseconds, or None for no limit.
+
+    Time without a leader does not count.
+    """
     bytes: Size = 512 << 20
     """The max size of the keys and replaced values. Each change counts 300 bytes extra."""
 
+    if TYPE_CHECKING:  # `statemachines.kv.arguments` converts the `timedelta`
 
-class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
+        def __init__(
+            self, versions: int = ..., age: timedelta | int | None = ..., bytes: int = ...
+        ) -> None: ...
+
+
+class Change(ReadableOrAbsent, msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A write or deletion of a key. The keys of a large deletion share one version."""
 
     key: str

@@ -1,7 +1,8 @@
 """`Watch`, which streams the current values of keys and then every change, without gaps or duplicates.
 
 Iterating a `Watch` yields each page's values as they arrive, then single changes. `Watch.batches` yields one
-consistent snapshot, then the changes of one command at a time. `watch_since` follows a store's history instead.
+consistent snapshot, then the changes of one command at a time. `BlockingWatch` is for threads, and `watch_since`
+follows a store's history instead.
 """
 
 import asyncio
@@ -13,9 +14,11 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Self
 
 from raftlog import (
+    BlockingClient,
     CallFailed,
     Client,
     Compacted,
+    Duration,
     HistoryChanged,
     Level,
     Now,
@@ -42,9 +45,6 @@ class Watch:
 
     Example:
         async for change in Watch(client, "user/"):
-            print(change.key, change.value)
-
-        for change in blocking_client.follow(lambda client: Watch(client, "user/")):
             print(change.key, change.value)
     """
 
@@ -146,6 +146,63 @@ class Watch:
         linearizable = self._client.at(Level.LINEARIZABLE)
         _, position = await linearizable.call_with_position(KeyValue.scan, self._prefix, limit=1)
         return position
+
+
+class BlockingWatch:
+    """A `Watch` for a `BlockingClient`. One thread iterates, and any thread may call `close`.
+
+    Example:
+        with BlockingWatch(client, "user/") as watch:
+            for change in watch:
+                print(change.key, change.text)
+    """
+
+    def __init__(
+        self, client: BlockingClient, prefix: str = "", *, start: Position | Now | None = None
+    ) -> None:
+        """Create a watch, with the arguments of `Watch`. `NOW` means the moment of this call."""
+        if isinstance(client, Client):  # type: ignore[unreachable]
+            raise TypeError("BlockingWatch takes a BlockingClient: use Watch with a Client")
+        if isinstance(start, Now):
+            _, start = client.at(Level.LINEARIZABLE).call_with_position(KeyValue.scan, prefix, limit=1)
+        self.position = start
+        """The `start` from which a later watch can resume; None until the initial values have been returned."""
+
+        async def with_positions(client: Client) -> AsyncIterator[tuple[Changed, Position | None]]:
+            watch = Watch(client, prefix, start=start)
+            try:
+                async for change in watch:
+                    yield change, watch.position
+            finally:
+                await watch.close()
+
+        self._changes = client.follow(with_positions)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Changed:
+        return self.get()
+
+    def get(self, timeout: Duration | None = None) -> Changed:
+        """Return the next change.
+
+        Raises:
+            TimeoutError: no key has changed in time. The watch goes on, and misses nothing.
+            StopIteration: the watch was closed.
+        """
+        change, self.position = self._changes.get(timeout)
+        return change
+
+    def close(self) -> None:
+        """End the watch, and with it the loop of a thread that waits for a change."""
+        self._changes.close()
 
 
 async def load_prefix(

@@ -1,6 +1,7 @@
 """Detectors that observe a state machine while it runs.
 
 - `side_effects`: clocks, randomness, files, sockets and processes.
+- `effect_watch`: warns of the same effects on the real nodes of local and test clusters.
 - `key_access`: the entries of `ByKey` attributes that a call uses.
 - `import_time_reads`: values that a module reads from outside at import time.
 - `global_mutation`: changes to globals and class attributes.

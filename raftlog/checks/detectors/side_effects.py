@@ -22,7 +22,7 @@ import re
 import sys
 import tempfile
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
@@ -39,8 +39,12 @@ _LOCALE_DIRECTIVES: Final = re.compile(r"%-?[aAbBcpxX]|^[^%]*n$")
 
 T = TypeVar("T")
 
-CLOCK_ADVICE = "every node reads another time: use context.log_time"
+CLOCK_ADVICE = "every node reads another time: use context.now or context.log_time"
 RANDOM_ADVICE = "every node gets different random numbers: use context.random"
+_RANDOM_ADVICE_BY_MODULE: Final = {
+    "uuid": "every node gets another id: use context.unique_id",
+    "secrets": "every node gets another secret: let the client create the secret, and pass it as an argument",
+}
 ZONE_ADVICE = "every node has its own time zone: use {}"
 _MEMORY_ADVICE = "memory use differs between nodes with the same state: count items or characters"
 _THREAD_ADVICE = (
@@ -80,7 +84,7 @@ _CALLS_ITS_KEY: Final = frozenset(("sorted", "sort", "min", "max", "map", "cmp_t
 """Built-ins that can call a C key function without causing a profile event."""
 _PURE = frozenset(("fspath", "_path_normpath", "_path_splitroot_ex", "strerror"))
 EXEMPT_PACKAGES = frozenset(("importlib", "logging", "warnings", "traceback", "linecache", "zoneinfo")) | {
-    "pdb", "bdb", "cProfile", "coverage", "hypothesis", "pytest", "_pytest", "_strptime",
+    "pdb", "bdb", "cProfile", "coverage", "hypothesis", "pytest", "_pytest", "_strptime", "structlog", "loguru",
 }  # fmt: skip
 """Packages that may read files and clocks during a command, because the command's result does not depend on that."""
 
@@ -329,7 +333,7 @@ def _is_exempt(frame: FrameType | None) -> bool:
 
 
 def _describe_place(frame: FrameType | None, call_name: str, advice: str) -> str:
-    """Build the message for a forbidden call: the line in the state machine's package, what it calls, and advice."""
+    """Build the message for a call that `EffectDetector` has blocked."""
     frames: list[FrameType] = []
     while frame is not None and frame.f_code is not EffectDetector.run.__code__:
         frames.append(frame)
@@ -338,10 +342,23 @@ def _describe_place(frame: FrameType | None, call_name: str, advice: str) -> str
         "raftlog",
         package_of(frame.f_back) if frame is not None and frame.f_back is not None else "",
     }
+    outside_harness = [
+        caller
+        for caller in frames
+        if package_of(caller) not in harness_packages or caller.f_code.co_filename == "<string>"
+    ]
+    is_enough = any(caller.f_code.co_filename != "<string>" for caller in outside_harness)
+    return describe_effect(outside_harness if is_enough else frames, call_name, advice)
+
+
+def describe_effect(frames: Sequence[FrameType], call_name: str, advice: str) -> str:
+    """Build the message for a forbidden call: the line in the state machine's package, what it calls, and advice.
+
+    `frames` begins with the innermost frame.
+    """
     if any(caller.f_code.co_filename == "<string>" for caller in frames):  # the __init__ of a dataclass
-        frames = [caller for caller in frames if caller.f_code.co_filename != "<string>"]
+        frames = [caller for caller in frames if caller.f_code.co_filename != "<string>"] or frames
         call_name = f"{call_name} as a default_factory"
-    frames = [caller for caller in frames if package_of(caller) not in harness_packages] or frames
     # The outermost frame belongs to the state machine's package. Blame that package's innermost frame, and name the
     # library function that it called.
     package = package_of(frames[-1])
@@ -351,6 +368,8 @@ def _describe_place(frame: FrameType | None, call_name: str, advice: str) -> str
             0
         ]  # Python 3.13 has Path in pathlib._local
         call_name = f"{public_module}.{frames[depth - 1].f_code.co_qualname}()"
+        if advice == RANDOM_ADVICE:
+            advice = _RANDOM_ADVICE_BY_MODULE.get(public_module, advice)
     code = frames[depth].f_code
     place = f"{code.co_qualname} ({os.path.basename(code.co_filename)}, line {frames[depth].f_lineno})"
     return f"{place} uses {call_name}: {advice}"

@@ -1,11 +1,11 @@
 """`raftlog cluster`: starts several nodes on this host, initialises them once, and supervises them."""
 
 import asyncio
+import os
 import re
-import shlex
 import signal
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, nullcontext, suppress
+from contextlib import AsyncExitStack, chdir, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
@@ -28,23 +28,61 @@ from raftlog.cli.machines import DEFAULT_MACHINE, MACHINES_HELP, find_machines, 
 from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY, ELECTION_TIMEOUT, HEARTBEAT
+from raftlog.cli.settings import convert_setting, options_by_setting
 from raftlog.cli.terminal import print_error, print_note, spinner
 from raftlog.client.cluster_file import FILE, ClusterFailed
+from raftlog.client.discovery import directory_flag, find_project
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag
 from raftlog.machine.typed_machine import has_front_end
+from raftlog.transport.address import BadAddress
 from raftlog.transport.client.consistency import Level
 
 _TOPICS = "Topics"
 _WATCH_SECONDS = 2.0
 _READ_SECONDS = 5.0
 _EXAMPLES = {
-    "KeyValue": ("kv put greeting hello {flags}", "kv get greeting {flags}"),
-    "Sql": ('sql "select 1 + 1" {flags}',),
-    "Locks": ("lock reports {flags} -- date",),
+    "KeyValue": ("kv put greeting hello{flags}", "kv get greeting{flags}"),
+    "Sql": ('sql "select 1 + 1"{flags}',),
+    "Locks": ("lock reports{flags} -- date",),
 }
 """Example commands to suggest to the user, by state machine class name."""
+_NO_SETTINGS = ("dir", "fresh", "json")
+"""The flags that `[tool.raftlog]` does not set like the others."""
+
+
+def _load_project(ctx: click.Context, parameter: click.Parameter, given: Path | None) -> Path:
+    """Return the cluster's directory, and make `[tool.raftlog]` the defaults of the other flags.
+
+    The table does not apply to an existing cluster in another directory, which it could resize or redeploy.
+    """
+    try:
+        project = find_project()
+        own_directory = None if project is None else project.directory
+    except BadAddress as error:
+        raise click.UsageError(str(error)) from None
+    if project is None or own_directory is None:
+        if given is None:
+            hint = "Name a directory for the data, or run this command in a project from `raftlog new`."
+            raise click.MissingParameter(hint, ctx, parameter)
+        return given
+    directory = own_directory if given is None else given.absolute()
+    if directory.resolve() != own_directory.resolve() and (directory / FILE).exists():
+        return directory
+    flags = {key: flag for key, flag in options_by_setting(ctx.command).items() if key not in _NO_SETTINGS}
+    ctx.default_map = dict(
+        convert_setting(f"[tool.raftlog] in {project.file}", key, value, flags)
+        for key, value in project.settings.items()
+        if key != "dir"
+    )
+    # The nodes import the class from the working directory, where `--reload` also watches.
+    ctx.with_resource(chdir(project.root))
+    return (
+        Path(os.path.relpath(directory))
+        if given is None and directory.is_relative_to(project.root)
+        else directory
+    )
 
 
 @click.command("cluster")
@@ -57,8 +95,10 @@ _EXAMPLES = {
     "--dir",
     "directory",
     type=DIRECTORY,
-    required=True,
-    help="Where the nodes keep their data; the same directory starts the same cluster again.",
+    is_eager=True,
+    callback=_load_project,
+    help="Where the nodes keep their data; the same directory starts the same cluster again.  "
+    "[default: the project's]",
 )
 @click.option("--machine", multiple=True, help=f"{MACHINES_HELP}  [default: the key-value store]")
 @click.option(
@@ -68,8 +108,8 @@ _EXAMPLES = {
 )
 @click.option("--fresh", is_flag=True, help="Delete the data of the cluster in --dir, and start empty.")
 @layout_options
-@click.option("--election-timeout", type=ELECTION_TIMEOUT, help="Milliseconds; see `raftlog serve`.")
-@click.option("--heartbeat", type=HEARTBEAT, help="Milliseconds; see `raftlog serve`.")
+@click.option("--election-timeout", type=ELECTION_TIMEOUT, help="See `raftlog serve`.")
+@click.option("--heartbeat", type=HEARTBEAT, help="See `raftlog serve`.")
 @click.option(
     "--front-end-port",
     type=click.IntRange(0, 65_527),
@@ -114,6 +154,8 @@ def command(
     A node is restarted after 0.2 seconds, or after a longer backoff if it keeps exiting. Every `topics` state
     machine gets Kafka ports. All ports are on loopback, and open to every user of this host. Other commands find
     the nodes with --dir, through the file cluster.json.
+
+    In a project, [tool.raftlog] in pyproject.toml has the defaults of these flags, and no command needs --dir.
 
     With --json, the nodes are printed as one document as soon as they are serving.
     """
@@ -367,16 +409,17 @@ async def until_serving(cluster: LocalCluster) -> None:
 def commands_to_try(cluster: LocalCluster, machines: Sequence[GroupView]) -> str:
     """Return the console's URLs and example commands that the user can try in another terminal."""
     program = typed_command()
-    dir_flag = f"--dir {shlex.quote(str(cluster.directory))}"
+    dir_flag = directory_flag(cluster.directory)
     calls = "".join(f"  {program} {example}\n" for example in _examples(machines, dir_flag))
     if any(view.machine not in _EXAMPLES for view in machines):
-        calls += f"  raftlog.Client({list(cluster.addresses)})    # in Python\n"
+        calls += f"  {program} call{dir_flag}    # lists the methods\n"
+        calls += f"  raftlog.Client({list(cluster.addresses) if dir_flag else ''})    # in Python\n"
     return (
         f"\nThe console, on any node: {'  '.join(cluster.urls[node] for node in cluster.members)}\n"
         "The cluster runs until Ctrl-C. To play with it, from another terminal:\n"
-        f"  {program} status {dir_flag} --watch\n"
+        f"  {program} status{dir_flag} --watch\n"
         f"{calls}"
-        f"  {program} kill leader {dir_flag}    # it is started again, and catches up\n"
+        f"  {program} kill leader{dir_flag}    # it is started again, and catches up\n"
         f"The nodes' logs are in {cluster.directory}/*.log"
     )
 
@@ -385,7 +428,7 @@ def _examples(machines: Sequence[GroupView], dir_flag: str) -> Iterator[str]:
     """Yield example commands for the first state machine of each class in `_EXAMPLES`."""
     for kind, examples in _EXAMPLES.items():
         if names := list(dict.fromkeys(view.place.machine_name for view in machines if view.machine == kind)):
-            flags = dir_flag if len(names) == 1 else f"--machine {names[0]} {dir_flag}"
+            flags = dir_flag if len(names) == 1 else f" --machine {names[0]}{dir_flag}"
             yield from (example.format(flags=flags) for example in examples)
     if len(machines) > 1:
-        yield f"machine list {dir_flag}"
+        yield f"machine list{dir_flag}"

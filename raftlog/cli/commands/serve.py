@@ -4,7 +4,6 @@ This module turns the flags, and the TOML file of `--config`, into `ServeOptions
 like the flags, and the command line overrides them.
 """
 
-import difflib
 import functools
 import os
 import sys
@@ -32,6 +31,7 @@ from raftlog.cli.parameters import (
     Seconds,
     SizeType,
 )
+from raftlog.cli.settings import convert_setting, options_by_setting
 from raftlog.core.settings import Settings
 from raftlog.machine.code.sources import pinned_imports
 from raftlog.node.membership.removal import Removed
@@ -115,8 +115,10 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     """
     if path is not None:
         settings = _read_config(path)
-        flags = _options_by_setting(ctx.command)
-        ctx.default_map = dict(_convert_setting(path, key, value, flags) for key, value in settings.items())
+        flags = options_by_setting(ctx.command)
+        ctx.default_map = dict(
+            convert_setting(f"the config file {path}", key, value, flags) for key, value in settings.items()
+        )
         # An operator's shell often has the variables of a client. A program that reads the log expects no plain text.
         for key, value in settings.items() if sys.stderr.isatty() else ():
             variable = flags[key].envvar
@@ -443,45 +445,3 @@ def _read_config(path: Path) -> dict[str, object]:
         raise click.UsageError(f"the config file {path} is not valid TOML: {error}") from None
     except RecursionError:
         raise click.UsageError(f"the config file {path} is invalid: it nests too deeply") from None
-
-
-def _options_by_setting(command: click.Command) -> dict[str, click.Option]:
-    options = (parameter for parameter in command.params if isinstance(parameter, click.Option))
-    return {
-        flag.removeprefix("--"): option
-        for option in options
-        for flag in option.opts
-        if flag.startswith("--") and flag not in ("--config", "--help")
-    }
-
-
-def _convert_setting(
-    path: Path, key: str, value: object, flags: dict[str, click.Option]
-) -> tuple[str, str | bool | list[str]]:
-    """Convert one TOML setting to a click parameter name and the value as it would appear on the command line."""
-    if isinstance(value, dict):
-        raise click.UsageError(
-            f"the config file {path} has a section [{key}]: put all settings at the top level"
-        )
-    if key not in flags:
-        near = difflib.get_close_matches(key, flags, 1)
-        hint = f"did you mean {near[0]!r}?" if near else f"valid settings: {', '.join(sorted(flags))}"
-        raise click.UsageError(f"the config file {path} has the unknown setting {key!r}; {hint}")
-    flag = flags[key]
-    name = flag.name
-    assert name is not None, f"--{key} is an option, and options have names"
-    if flag.is_flag:
-        if not isinstance(value, bool):
-            raise click.UsageError(f"the config file {path}: {key} is true or false, not {value!r}")
-        return name, value
-    if flag.multiple:
-        return name, [
-            _setting_text(path, key, item) for item in (value if isinstance(value, list) else [value])
-        ]
-    return name, _setting_text(path, key, value)
-
-
-def _setting_text(path: Path, key: str, value: object) -> str:
-    if isinstance(value, bool) or not isinstance(value, str | int | float):
-        raise click.UsageError(f"the config file {path}: {key} takes one string or number, not {value!r}")
-    return str(value)

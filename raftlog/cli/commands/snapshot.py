@@ -33,7 +33,9 @@ _Row = dict[str, object]
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, stall_timeout: float, machine: str | None) -> None:
-    """Make each node at ADDR... take a snapshot now (default: RAFTLOG_NODES, else 127.0.0.1:7001).
+    """Make each node at ADDR... take a snapshot now.
+
+    The default is RAFTLOG_NODES, the project's cluster, or 127.0.0.1:7001.
 
     A node that has applied nothing since its last snapshot reports that snapshot, unless it cannot store or apply
     entries, as with a full disk. Exit code 0: every node has a snapshot.

@@ -87,7 +87,9 @@ _NUMERIC_COLUMNS = (
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
-    """Show the nodes at ADDR... and all members they know (default: RAFTLOG_NODES, else 127.0.0.1:7001).
+    """Show the nodes at ADDR... and all members they know.
+
+    The default is RAFTLOG_NODES, the project's cluster, or 127.0.0.1:7001.
 
     Exit code 0: a majority responds, and each state machine has a leader, equal replicas and a node that runs its
     code; 1: the cluster is unhealthy, or a copy of a node is running; 4: no node responds. `raftlog docs cli#status`
@@ -103,7 +105,7 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     groups that store spread topics. `code` has the code in force of each of your own state machines and shards,
     and the nodes with other code. `tables` has the rows and bytes of each table in each state machine or shard.
     """
-    deadline, directory = time.monotonic() + (wait or 0.0), invocation.directory
+    deadline, directory = time.monotonic() + (wait or 0.0), invocation.local_directory()
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)  # `raftlog cluster` has just been started
     if watch and invocation.json:
@@ -133,7 +135,9 @@ def _report(invocation: Invocation, answers: NodeStatuses) -> None:
         "may_stop": redundancy.verdicts_by_name(),
         **as_document(answers),
     }
-    invocation.report(value, as_table(answers), *_last_errors(invocation.directory, answers), failed=failed)
+    invocation.report(
+        value, as_table(answers), *_last_errors(invocation.local_directory(), answers), failed=failed
+    )
 
 
 def _last_errors(directory: Path | None, answers: NodeStatuses) -> Iterator[Text]:

@@ -62,6 +62,8 @@ T = TypeVar("T")
 _NEW_HISTORY_WINDOW = 1_000
 """Entries after a restore within which a rise of the feature level still calls `StateMachine.begin_history`. A later
 rise is the upgrade of a cluster that an earlier release restored, and must not fence its clients."""
+_NAMED_COMMANDS = 16
+"""Finding the name of a command takes longer than applying a fast command."""
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
 _kind = attrgetter("kind")
 _encode_results = msgspec.msgpack.Encoder().encode
@@ -318,6 +320,11 @@ class Applier:
         if ordinal >= len(commands):
             return ""
         return f"command {self.applied.index + 1}.{ordinal} ({self._runner.method_of(commands[ordinal])})"
+
+    def next_methods(self) -> Iterator[str]:
+        """Yield the names of the next few commands of the current entry."""
+        runner, start = self._runner, len(self._runner.results)
+        yield from map(runner.method_of, runner.commands[start : start + _NAMED_COMMANDS])
 
     def method_of(self, command: Command) -> str:
         """Return the name of a command for messages."""

@@ -24,6 +24,7 @@ from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_kinds import access_to, is_atomic
 from raftlog.machine.state_machine import StateMachine
+from raftlog.util.first_run import watch_building
 
 
 class ClassVersions:
@@ -96,10 +97,11 @@ class ClassVersions:
                 old, migrated = migrated, self._create(make)
                 _reach_feature_level(migrated, level)
                 try:
-                    if level >= CHECKS_MIGRATED_VALUES:
-                        migrate_checked(migrated, old, make)
-                    else:
-                        migrated._succeed(old)
+                    with watch_building(type(migrated)):
+                        if level >= CHECKS_MIGRATED_VALUES:
+                            migrate_checked(migrated, old, make)
+                        else:
+                            migrated._succeed(old)
                     if is_atomic(type(migrated)):
                         migrated.capture()  # rejects an attribute that is not set, or not annotated
                 except BaseException:
@@ -128,7 +130,8 @@ class ClassVersions:
         return FailedMigration(required_version) if type(machine).version < required_version else None
 
     def _create(self, make: Callable[[], StateMachine]) -> StateMachine:
-        machine = make()
+        with watch_building(make):
+            machine = make()
         if getattr(type(machine), "_saving_bases", ()):
             self.initial_attributes[type(machine)] = attributes_of(machine)
         if self.folder is not None and isinstance(machine, KeepsFiles):

@@ -3,6 +3,7 @@
 import msgspec
 
 from raftlog.core.ids import Index, Micros
+from raftlog.core.settings import convert_to_microseconds
 
 
 class Retention(msgspec.Struct, frozen=True, kw_only=True):
@@ -16,6 +17,8 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
     connected follower or an archive needs are kept too. Once the log reaches `most_bytes`, only the entries after
     the previous snapshot are kept. An idle group drops its old entries after `age`, because groups share segment
     files.
+
+    An age is a `timedelta`, or a number of microseconds.
 
     Example:
         retention = Retention(entries=10_000, keep_entries=1_000)
@@ -35,6 +38,7 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes of events kept per group for subscribers, independently of the log. The oldest are dropped first."""
 
     def __post_init__(self) -> None:
+        convert_to_microseconds(self, "age", "keep_age")
         if (
             min(self.entries, self.bytes, self.age, self.event_bytes) <= 0
             or min(self.keep_entries, self.keep_bytes, self.keep_age) < 0

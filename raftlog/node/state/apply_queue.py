@@ -555,13 +555,18 @@ class ApplyQueue:
         try:
             while self._has_work:
                 entry = self._current_entry or self._entries[-1]
-                with first_run(entry.term == self.led_term and entry.index > self.max_applied):
+                is_first = entry.term == self.led_term and entry.index > self.max_applied
+                with first_run(is_first):
                     if self._current_entry is None:
                         if self._failpoints.armed:
                             self._check_failpoint(entry)
                         self._current_entry = self._entries.pop()
                         applier.begin(entry, commands_of(entry))
-                    results = applier.advance(deadline)
+                    if observer.watch is None or not is_first:
+                        results = applier.advance(deadline)
+                    else:
+                        with observer.watch.commands(type(applier.machine), applier.next_methods()):
+                            results = applier.advance(deadline)
                 if results is None or slice.discarded:
                     return
                 self._current_entry = None

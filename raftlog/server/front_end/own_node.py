@@ -43,6 +43,7 @@ from raftlog.server.services.routing import (
 )
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.units import Duration, to_seconds
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -330,17 +331,18 @@ class OwnNode:
         return lenient_decoder(kind)
 
     async def events(
-        self, group: int, start: Position, *, wait: float = 0.0, kinds: tuple[str, ...] = ()
+        self, group: int, start: Position, *, wait: Duration = 0.0, kinds: tuple[str, ...] = ()
     ) -> tuple[Sequence[Emitted], Position]:
         """Return a batch of events from `start` on, and the position at which to continue.
 
-        If nothing is new, wait up to `wait` seconds for an event whose class is named in `kinds` (empty: any
+        If nothing is new, wait up to `wait` for an event whose class is named in `kinds` (empty: any
         event). The batch is then empty, and its position skips only events of other classes.
 
         Raises:
             Compacted: this node no longer has the events at `start`.
             CallFailed: the state machine does not run here, emits no events, or its state cannot be trusted.
         """
+        wait = to_seconds(wait)
         if group and (attached := self._attached().get(group)):
             return await attached.events(0, start, wait=wait, kinds=kinds)
         node = self._running(group)

@@ -57,6 +57,7 @@ from raftlog.server.services.routing import methods_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.text import describe_error
+from raftlog.util.units import Duration, to_seconds
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -87,12 +88,12 @@ class FrontEndNode:
     _deadline: float | None = None
     _level: Level | None = None
 
-    def options(self, *, deadline: float | None = None, level: Level | None = None) -> "FrontEndNode":
-        """Return a view whose `call` has this deadline in seconds, or this level, in place of the URL's parameter.
+    def options(self, *, deadline: Duration | None = None, level: Level | None = None) -> "FrontEndNode":
+        """Return a view whose `call` has this deadline, or this level, in place of the URL's parameter.
 
         Use this if the other system's API writes `timeout` or `level` in its own way.
         """
-        return replace(self, _deadline=deadline, _level=level)
+        return replace(self, _deadline=to_seconds(deadline), _level=level)
 
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a call as `/v1/METHOD` does: with the caller's roles, `timeout`, `level` and `Idempotency-Key`.

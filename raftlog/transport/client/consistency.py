@@ -5,7 +5,7 @@ from typing import ClassVar
 
 import msgspec
 
-from raftlog.util.units import parse_duration
+from raftlog.util.units import Duration, parse_duration, to_seconds
 
 
 class LevelKind(IntEnum):
@@ -21,11 +21,11 @@ class LevelKind(IntEnum):
 class Level(msgspec.Struct, frozen=True):
     """The consistency level of a read, which says how stale the result may be.
 
-    The text forms are `linearizable`, `lease`, `at-least:1207`, `bounded:0.5`, `own-writes` and `local`.
+    The text forms are `linearizable`, `lease`, `at-least:1207`, `bounded:500ms`, `own-writes` and `local`.
 
     Example:
         await client.at(Level.LOCAL).call(Counter.read)
-        await client.at(Level.bounded(0.5)).call(Counter.read)
+        await client.at(Level.bounded(timedelta(seconds=1))).call(Counter.read)
     """
 
     promise: LevelKind
@@ -53,18 +53,19 @@ class Level(msgspec.Struct, frozen=True):
         return Level(LevelKind.AT_LEAST, index)
 
     @staticmethod
-    def bounded(seconds: float) -> "Level":
-        """Return a level that allows reads to be up to `seconds` stale.
+    def bounded(seconds: Duration) -> "Level":
+        """Return a level that allows reads to be stale by up to this duration.
 
-        A read reflects every command that completed more than `seconds` before the query arrived.
+        A read reflects every command that completed longer than that before the query arrived.
         """
+        seconds = to_seconds(seconds)
         if not 0 <= seconds < 1e9:
             raise ValueError(f"{seconds} s is not a valid staleness bound: give 0 or more, and less than 1e9")
         return Level(LevelKind.BOUNDED, round(seconds * 1_000_000))
 
     @staticmethod
     def parse(text: str) -> "Level":
-        """Parse the text form of a level, such as `bounded:0.5`.
+        """Parse the text form of a level, such as `bounded:500ms`.
 
         Raises:
             ValueError: the text is not a valid level. The message lists the valid forms.

@@ -30,11 +30,13 @@ from raftlog import (
     CallError,
     CallForbidden,
     Database,
+    Duration,
     Level,
     SqlScript,
     SqlStatement,
     TlsFiles,
     parse_duration,
+    to_seconds,
 )
 from statemachines.sql.dbapi.case_sensitive_like import replace_like, restore_like
 from statemachines.sql.dbapi.cursor import Convert, Cursor
@@ -143,7 +145,7 @@ class Connection:
     def __init__(
         self,
         database: Target,
-        timeout: float | str = _DEFAULT_TIMEOUT,
+        timeout: Duration = _DEFAULT_TIMEOUT,
         detect_types: int = 0,
         isolation_level: str | None = "",
         check_same_thread: bool = False,
@@ -162,8 +164,8 @@ class Connection:
 
         Args:
             database: `10.0.0.1:7001,10.0.0.2:7001`, the directory of a cluster on this host, or a client.
-            timeout: seconds, or text such as `2min`, for each call, including the wait for another transaction.
-                With 0, statements do not wait for the write lock, and calls have the default timeout.
+            timeout: a `timedelta`, seconds, or text such as `2min`, for each call, including the wait for another
+                transaction. With 0, statements do not wait for the write lock, and calls have the default timeout.
             factory: used by `connect` only.
             cached_statements: ignored, because the nodes cache the statements.
             machine: the name of the database, if the cluster has several.
@@ -179,7 +181,7 @@ class Connection:
         if (reads := str(reads).strip().lower()) not in ("linearizable", "lease"):
             raise ValueError(f"reads must be 'linearizable' or 'lease', not {reads!r}")
         self._limit_factor = int(limit_factor)
-        timeout = parse_duration(timeout) if isinstance(timeout, str) else timeout
+        timeout = parse_duration(timeout) if isinstance(timeout, str) else to_seconds(timeout)
         self._isolation_level = _checked_isolation_level(isolation_level)
         self._autocommit = _checked_autocommit(autocommit)
         self._owner_thread = threading.get_ident() if check_same_thread else None

@@ -1,0 +1,175 @@
+"""Finds the cluster of a program that names none: that of the running test, the environment's, or the project's."""
+
+import os
+import shlex
+import stat
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from raftlog.transport.address import BadAddress
+from raftlog.transport.tls import TlsFiles
+from raftlog.util.text import NotText, decode_text
+
+NODES_VARIABLE: Final = "RAFTLOG_NODES"
+"""Names a cluster by its addresses, with commas between them, or by the directory of a local cluster."""
+TEST_CLUSTER_VARIABLE: Final = "RAFTLOG_TEST_CLUSTER"
+"""Has a `FoundCluster` as JSON while a test has a cluster. Programs that the test starts inherit the variable."""
+BEFORE_TESTS_VARIABLE: Final = "RAFTLOG_BEFORE_TESTS"
+"""Has a `BeforeTests` as JSON while pytest runs."""
+PROJECT_FILE: Final = "pyproject.toml"
+DEFAULT_DIRECTORY: Final = ".raftlog"
+
+
+class NoCluster(BadAddress):
+    """Nothing names a cluster that the program may use."""
+
+
+class FoundCluster(msgspec.Struct, frozen=True):
+    """A cluster's addresses with commas between them, or its directory, and the TLS settings of a test's cluster."""
+
+    target: str
+    is_directory: bool = False
+    tls: dict[str, str] | None = None
+
+    def tls_files(self) -> TlsFiles | None:
+        """Return the `TlsFiles` whose arguments are in `tls`."""
+        if self.tls is None:
+            return None
+        ca, cert, key = (Path(self.tls[name]) if name in self.tls else None for name in ("ca", "cert", "key"))
+        assert ca is not None, "TLS needs an authority"
+        return TlsFiles(ca, cert, key, token=self.tls.get("token", ""))
+
+
+class BeforeTests(msgspec.Struct, frozen=True):
+    """What leads to the developer's own clusters, which no test may reach by accident."""
+
+    nodes: str
+    """The value of `NODES_VARIABLE` before the first test."""
+    folders: tuple[str, ...]
+    """The folders of the test run. The projects around and in them are the developer's."""
+
+    def owns(self, project: "Project") -> bool:
+        root = project.root.resolve()
+        return any(
+            root.is_relative_to(folder) or Path(folder).is_relative_to(root) for folder in self.folders
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Project:
+    """A folder whose `pyproject.toml` has the table `[tool.raftlog]`."""
+
+    root: Path
+    settings: Mapping[str, object]
+    """The table, whose keys are flags of `raftlog cluster`."""
+
+    @property
+    def file(self) -> Path:
+        return self.root / PROJECT_FILE
+
+    @property
+    def directory(self) -> Path:
+        """The directory of the project's local cluster. Raises BadAddress."""
+        name = self.settings.get("dir", DEFAULT_DIRECTORY)
+        if not isinstance(name, str) or not name.strip() or "\0" in name:
+            raise BadAddress(
+                f'{self.file}: `dir` in [tool.raftlog] must be a path, such as "{DEFAULT_DIRECTORY}"'
+            )
+        return self.root / os.path.expanduser(name)
+
+
+def find_project() -> Project | None:
+    """Return the nearest project in or above the working directory.
+
+    Raises:
+        BadAddress: a `pyproject.toml` that mentions `tool.raftlog` is malformed.
+    """
+    try:
+        start = Path.cwd()
+    except OSError:  # the working directory was deleted
+        return None
+    for folder in (start, *start.parents):
+        try:
+            if folder != start and folder.stat().st_mode & stat.S_ISVTX:
+                return None  # in a folder such as /tmp, any user could name a class to run
+            content = (folder / PROJECT_FILE).read_bytes()
+        except OSError:
+            continue
+        if (settings := _settings_in(content, folder / PROJECT_FILE)) is not None:
+            return Project(folder, settings)
+    return None
+
+
+def find_cluster() -> FoundCluster:
+    """Return the cluster that `RAFTLOG_NODES` names, or else the project's. A test gets only a cluster of its own.
+
+    Raises:
+        NoCluster: there is no such cluster. The message says how to name one.
+        BadAddress: the project's file is malformed.
+    """
+    named = os.environ.get(NODES_VARIABLE, "").strip()
+    before_tests = _before_tests(named)
+    if named and (before_tests is None or named != before_tests.nodes.strip()):
+        return FoundCluster(named, is_directory=":" not in named)
+    if described := os.environ.get(TEST_CLUSTER_VARIABLE):
+        return msgspec.json.decode(described, type=FoundCluster)
+    project = find_project()
+    if before_tests is not None and (project is None or before_tests.owns(project)):
+        raise NoCluster(
+            "this test has no cluster, and must not reach your own: request the fixture `raft_cluster` before the "
+            "client opens, or give the client its addresses"
+        )
+    if project is None:
+        raise NoCluster(
+            f"no cluster is named: give the addresses of its nodes, set {NODES_VARIABLE}, or work in a project whose "
+            f"{PROJECT_FILE} has [tool.raftlog], such as one from `raftlog new`"
+        )
+    return FoundCluster(str(project.directory), is_directory=True)
+
+
+def directory_flag(directory: Path) -> str:
+    """Return ` --dir DIRECTORY` for a command to suggest, or "" if the command finds that directory by itself."""
+    with suppress(BadAddress):
+        if (found := find_cluster()).is_directory and Path(found.target).resolve() == directory.resolve():
+            return ""
+    return f" --dir {shlex.quote(str(directory))}"
+
+
+def start_command(directory: Path) -> str:
+    """Return the command that starts a local cluster in a directory."""
+    with suppress(BadAddress):
+        if (project := find_project()) is not None and project.directory.resolve() == directory.resolve():
+            return "raftlog cluster"
+    return f"raftlog cluster --dir {shlex.quote(str(directory))}"
+
+
+def _before_tests(named: str) -> BeforeTests | None:
+    """Return the record of the pytest plugin, or None outside tests."""
+    if recorded := os.environ.get(BEFORE_TESTS_VARIABLE):
+        return msgspec.json.decode(recorded, type=BeforeTests)
+    # Without the plugin, nothing shows which clusters are a test's own.
+    is_in_pytest = "pytest" in sys.modules and "PYTEST_VERSION" in os.environ
+    return BeforeTests(named, (os.sep,)) if is_in_pytest else None
+
+
+def _settings_in(content: bytes, file: Path) -> Mapping[str, object] | None:
+    """Return the table `[tool.raftlog]` of a project file, or None. A file without it may be malformed."""
+    import tomllib
+
+    text = ""
+    try:
+        tool = tomllib.loads(text := decode_text(content)).get("tool")
+    except (NotText, tomllib.TOMLDecodeError, RecursionError) as error:
+        if "tool.raftlog" in text or b"tool.raftlog" in content:
+            raise BadAddress(f"{file} is not valid TOML: {error}") from None
+        return None
+    settings = tool.get("raftlog") if isinstance(tool, dict) else None
+    if settings is not None and not isinstance(settings, dict):
+        raise BadAddress(f"{file}: tool.raftlog must be a table, as in [tool.raftlog]")
+    return settings

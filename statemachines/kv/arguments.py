@@ -1,0 +1,67 @@
+"""The parameters of the store's commands as Python callers see them: values may be text, and TTLs `timedelta`s."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import TypeAlias
+
+from msgspec.structs import replace
+
+from statemachines.arguments import as_bytes, as_milliseconds
+from statemachines.kv.values import Condition, HistoryLimits, IfValue, Operation, Put
+
+_Arguments: TypeAlias = tuple[object, ...]
+
+
+def put(key: str, value: bytes | str) -> _Arguments:
+    return key, value.encode() if isinstance(value, str) else value
+
+
+def put_with_ttl(
+    key: str, value: bytes | str, ttl: timedelta | int, if_version: int | None = None
+) -> _Arguments:
+    return key, as_bytes(value), as_milliseconds(ttl), if_version
+
+
+def set_ttl(key: str, ttl: timedelta | int | None) -> _Arguments:
+    return key, as_milliseconds(ttl)
+
+
+def compare_and_set(key: str, expected: bytes | str | None, value: bytes | str | None) -> _Arguments:
+    return key, as_bytes(expected), as_bytes(value)
+
+
+def set_if_version(key: str, version: int, value: bytes | str | None) -> _Arguments:
+    return key, version, as_bytes(value)
+
+
+def txn(
+    conditions: Sequence[Condition] = (), then: Sequence[Operation] = (), otherwise: Sequence[Operation] = ()
+) -> _Arguments:
+    return _converted(conditions), _converted(then), _converted(otherwise)
+
+
+def put_many(puts: Sequence[Put]) -> _Arguments:
+    return (_converted(puts),)
+
+
+def grant_lease(ttl: timedelta | int) -> _Arguments:
+    return (as_milliseconds(ttl),)
+
+
+def keep_history(limits: HistoryLimits | None) -> _Arguments:
+    is_valid = isinstance(limits, HistoryLimits)
+    return (replace(limits, age=as_milliseconds(limits.age)) if limits and is_valid else limits,)
+
+
+def _converted(parts: object) -> object:
+    """Convert the values and TTLs of conditions or operations. What is no list is left for the encoder to reject."""
+    if not isinstance(parts, list | tuple):
+        return parts
+    converted = list(parts)
+    for position, part in enumerate(converted):
+        if isinstance(part, Put):
+            if part.ttl is not None or type(part.value) is not bytes:
+                converted[position] = replace(part, value=as_bytes(part.value), ttl=as_milliseconds(part.ttl))
+        elif isinstance(part, IfValue):
+            converted[position] = replace(part, value=as_bytes(part.value))
+    return converted
