@@ -1,10 +1,11 @@
-"""Detects changed files by polling, so that a node can reload its access list and TLS certificates."""
+"""Detects changed files by polling, such as a node's access list and TLS certificates, or a developer's modules."""
 
 import os
 from collections.abc import Sequence
 from pathlib import Path
 
-_State = tuple[tuple[int, int, int] | None, ...]
+FileState = tuple[int, int, int]
+"""The inode, the modification time in nanoseconds, and the size."""
 
 
 class WatchedFiles:
@@ -19,11 +20,12 @@ class WatchedFiles:
         previous, self._states = self._states, self._read_states()
         return previous != self._states
 
-    def _read_states(self) -> _State:
-        return tuple(_state(path) for path in self._paths)
+    def _read_states(self) -> tuple[FileState | None, ...]:
+        return tuple(file_state(path) for path in self._paths)
 
 
-def _state(path: Path) -> tuple[int, int, int] | None:
+def file_state(path: "os.PathLike[str]") -> FileState | None:
+    """Return the state of a file or of a link's target, or None if the file cannot be found."""
     try:
         stat = os.stat(path)
     except OSError:

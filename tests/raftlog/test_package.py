@@ -36,7 +36,7 @@ def modules_after(statement: str) -> set[str]:
             "import raftlog.cli.commands.serve, raftlog.server.http_listener",
             "rich aiohttp cryptography raftlog.client.client",
         ),
-        ("import raftlog.cli.commands.cluster", "raftlog.node.replica raftlog.client.client watchfiles"),
+        ("import raftlog.cli.commands.cluster", "raftlog.node.replica raftlog.client.client"),
         ("from raftlog.cli import app; app.run(['--help'])", "asyncio msgspec raftlog.machine statemachines"),
     ],
 )

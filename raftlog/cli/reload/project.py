@@ -3,15 +3,16 @@
 import ast
 import asyncio
 import os
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from enum import Enum
 from importlib.util import decode_source
 from itertools import islice
 from pathlib import Path
 
-from raftlog.client.cluster_file import FILE, ClusterFailed
+from raftlog.client.cluster_file import FILE
 from raftlog.machine.code.sources import Source
+from raftlog.util.file_watcher import FileState, WatchedFiles, file_state
 from raftlog.util.syntax_trees import parse_source
 
 _MAX_FOLDERS = 2_000
@@ -19,90 +20,107 @@ _MAX_FOLDERS = 2_000
 _SKIPPED_NAMES = {"__pycache__", "node_modules"}
 _FOREIGN_MARKS = ("pyvenv.cfg", "conda-meta", FILE)
 """The files that mark a folder as an environment or as a cluster's directory."""
-_QUIET_MS = 20
-"""How long no further file must change, since an editor saves in several steps."""
-_MAX_DELAY_MS = 300
-"""Limits that wait beside a file that is written all the time, such as a log."""
+_POLL_SECONDS = 0.1
+_SCAN_SHARE = 0.02
+"""The max share of a processor for scanning folders. A large project is scanned less often."""
+_QUIET_SECONDS = 0.02
+"""How long no further module must change, since an editor saves in several steps."""
+_MAX_QUIET_WAITS = 15
+
+_Listing = set[tuple[str, FileState | None]]
 
 
 class Project:
     """Watches the folders from which the user's modules are imported, and the working directory.
 
-    Folders are watched one by one: a recursive watch would also cover environments and the nodes' busy files.
+    The files are polled. The operating system's notifications get lost in silence: at the limit of watches, when their
+    queue overflows, and in the shared folders of containers and WSL.
     """
 
     def __init__(self) -> None:
-        self.roots = [os.getcwd()]
+        self._working_directory = os.getcwd()
+        self.roots = [self._working_directory]
         """The folders that hold the top-level modules and packages."""
         self.saved = asyncio.Event()
         """Set when a module may have changed. The owner clears the event."""
-        self._sources: Sequence[Source] = ()
-        self._folders: set[Path] = set()
-        self._is_outdated = asyncio.Event()
+        self._modules = _Modules(())
+        self._listings: dict[str | Path, _Listing] = {}
 
     def follow(self, sources: Sequence[Source]) -> None:
-        """Watch these modules too, wherever they are."""
-        self._sources = sources
+        """Watch these modules too, wherever they are. A file that already differs from its source counts as saved."""
+        self._modules = _Modules(sources)
         roots = (
             Path(each.file).absolute().parents[each.name.count(".") + each.is_package] for each in sources
         )
         self.roots = list(dict.fromkeys([*map(str, roots), *self.roots]))
-        if not self._own_folders() <= self._folders:
-            self._is_outdated.set()
 
     def short_name(self, file: str) -> str:
-        return file.removeprefix(f"{os.getcwd()}/")
+        return file.removeprefix(f"{self._working_directory}/")
 
     async def watch(self) -> None:
-        """Set `saved` after each change of a module, until cancelled. Raises ClusterFailed."""
-        from watchfiles import awatch  # the spare processes do not need it
-
+        """Set `saved` after each change of a module, until cancelled."""
+        scan_at = 0.0
         while True:
-            # The callback runs once the watch has begun, and finds what was saved before that.
-            asyncio.get_running_loop().call_soon(self._compare_files)
-            # For a folder that is missing, the nearest parent reports its return.
-            wanted = (*package_folders(self.roots), *self._own_folders())
-            self._folders = {next(filter(Path.is_dir, (each, *each.parents))) for each in wanted}
-            self._is_outdated.clear()
-            try:
-                async for changes in awatch(
-                    *self._folders,
-                    watch_filter=self._is_relevant,
-                    debounce=_MAX_DELAY_MS,
-                    step=_QUIET_MS,
-                    stop_event=self._is_outdated,
-                    recursive=False,
-                    ignore_permission_denied=True,
-                ):
-                    self.saved.set()
-                    if any(not path.endswith(".py") for _, path in changes):  # a folder has come or gone
-                        self._is_outdated.set()
-            except FileNotFoundError:  # a folder has just been deleted
-                await asyncio.sleep(_MAX_DELAY_MS / 1000)
-            except (OSError, RuntimeError) as error:
-                raise ClusterFailed(
-                    f"the files cannot be watched: {error}. Set WATCHFILES_FORCE_POLLING=1 to poll them instead"
-                ) from error
+            has_changed = False
+            if time.monotonic() >= scan_at:
+                has_changed, cost = await asyncio.to_thread(self._scan, self.roots, self._modules.files)
+                scan_at = time.monotonic() + cost / _SCAN_SHARE
+            for _ in range(_MAX_QUIET_WAITS):
+                if not await asyncio.to_thread(self._modules.have_changed):
+                    break
+                has_changed = True
+                await asyncio.sleep(_QUIET_SECONDS)
+            if has_changed:
+                self.saved.set()
+            await asyncio.sleep(_POLL_SECONDS)
 
-    def _own_folders(self) -> set[Path]:
-        files = (
-            path for each in self._sources for path in (Path(each.file).absolute(), Path(each.file).resolve())
-        )
-        return {file.parent for file in files if file.parent.is_dir()}
+    def _scan(self, roots: Sequence[str], imported: Sequence[Path]) -> tuple[bool, float]:
+        """Return whether a module outside `imported` has come, gone or changed, and the scan's processor time.
 
-    def _is_relevant(self, change: Enum, path: str) -> bool:
-        file = Path(path)
-        is_module = file.suffix == ".py" and not file.name.startswith(".")
-        leads_to_root = any(Path(root).is_relative_to(file) for root in self.roots)
-        is_folder = leads_to_root or file in self._folders or _may_be_package(file)
-        return is_module or (is_folder and change.name != "modified")
+        Such a module may be what a failed import has lacked, or the new place of a class.
+        """
+        began, previous = time.thread_time(), self._listings
+        # A listing for each root and folder, so that the files of a new one do not count as saved.
+        listings = self._listings = {root: _list_modules(package_folders([root])) for root in roots}
+        listings |= {folder: _list_modules([folder]) for folder in {file.parent for file in imported}}
+        changed = {
+            file for key in listings.keys() & previous.keys() for file, _ in listings[key] ^ previous[key]
+        }
+        return bool(changed - set(map(str, imported))), time.thread_time() - began
 
-    def _compare_files(self) -> None:
-        for source in self._sources:
-            with suppress(OSError, SyntaxError, ValueError):
-                if decode_source(Path(source.file).read_bytes()).rstrip("\n") == source.text.rstrip("\n"):
-                    continue
-            self.saved.set()
+
+class _Modules:
+    """The files that a class imports. Their texts are compared too, as some file systems keep whole seconds only."""
+
+    def __init__(self, sources: Sequence[Source]) -> None:
+        self._paths = [Path(each.file).absolute() for each in sources]
+        self.files = [*self._paths, *(Path(os.path.realpath(path)) for path in self._paths)]
+        """The files, and the targets of those that are symbolic links."""
+        self._watched = WatchedFiles(self._paths)
+        self._texts: list[str | None] = [each.text.rstrip("\n") for each in sources]
+
+    def have_changed(self) -> bool:
+        """Return whether a file was written since the last call."""
+        previous, self._texts = self._texts, list(map(_read_module, self._paths))
+        return self._watched.have_changed() or previous != self._texts
+
+
+def _read_module(file: Path) -> str | None:
+    try:
+        return decode_source(file.read_bytes()).rstrip("\n")
+    except (OSError, SyntaxError, ValueError, LookupError):
+        return None
+
+
+def _list_modules(folders: Iterable[Path]) -> _Listing:
+    listing: _Listing = set()
+    for folder in folders:
+        with suppress(OSError), os.scandir(folder) as entries:
+            modules = (
+                each for each in entries if each.name.endswith(".py") and not each.name.startswith(".")
+            )
+            listing.update((each.path, file_state(each)) for each in modules)
+    return listing
 
 
 def package_folders(roots: Sequence[str]) -> list[Path]:

@@ -65,11 +65,7 @@ class Reloader:
             self._spares.close()
 
     async def run(self, further_machines: Callable[[], Awaitable[Sequence[ServedMachine]]]) -> None:
-        """Reload after each save. `further_machines` returns the cluster's state machines after the first.
-
-        Raises:
-            ClusterFailed: the files cannot be watched.
-        """
+        """Reload after each save. `further_machines` returns the cluster's state machines after the first."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._project.watch(), name="watcher")
             while True:
