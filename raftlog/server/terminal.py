@@ -11,6 +11,7 @@ import pdb
 import socket
 import sys
 import threading
+import traceback
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import cache, partial
@@ -18,6 +19,7 @@ from pathlib import Path
 from types import FrameType
 from typing import IO, NamedTuple
 
+from raftlog.machine.code.sources import BUNDLED, INSTALLED
 from raftlog.util.first_run import (
     DEBUGGER_VARIABLE,
     OUTPUT_VARIABLE,
@@ -145,7 +147,7 @@ class _Breakpoints:
     def stop(self, frame: FrameType) -> None:
         place = f"{Path(frame.f_code.co_filename).name} line {frame.f_lineno}"
         if (debugger := self._open) is not None and debugger.thread is threading.current_thread():
-            debugger.set_trace(frame)
+            debugger.stop_at(frame)
             return
         if (run := current_first_run()) is None:
             if observer.show is None:
@@ -161,7 +163,7 @@ class _Breakpoints:
             session.callback(setattr, self, "_open", None)
             debugger = self._open = _Debugger(terminal, session.pop_all())
         run.callback(debugger.end)
-        debugger.set_trace(frame)
+        debugger.stop_at(frame)
 
     def _report_skipped(self, place: str) -> None:
         if place not in self._skipped:
@@ -178,12 +180,33 @@ class _Debugger(pdb.Pdb):
         super().__init__(
             stdin=terminal.input,
             stdout=terminal.output,
-            skip=["raftlog.*", "asyncio.*", "contextlib"],
+            skip=["asyncio.*", "contextlib"],
             nosigint=True,
         )
         self.thread = threading.current_thread()
         self._session = session
         self._has_ended = False
+        self._packages: set[str] = set()
+        """The top-level packages with a breakpoint. These are the user's code, even if they are installed."""
+
+    def stop_at(self, frame: FrameType) -> None:
+        self._packages.add(_package_of(frame))
+        self.set_trace(frame)
+
+    def stop_here(self, frame: FrameType) -> bool:
+        """Stop only in the user's code, and in the libraries that it calls.
+
+        After the command's last line, a step would otherwise stop in whatever the node calls next, such as `end`.
+        """
+        if self._has_ended or not super().stop_here(frame):
+            return False
+        for caller, _ in traceback.walk_stack(frame):
+            if (package := _package_of(caller)) == "raftlog":
+                break
+            is_library = package in BUNDLED or caller.f_code.co_filename.startswith(("<", *INSTALLED))
+            if package in self._packages or not is_library:
+                return True
+        return False
 
     def end(self) -> None:
         """Stop tracing, and release the terminal."""
@@ -206,8 +229,19 @@ class _Debugger(pdb.Pdb):
 
     do_q = do_exit = do_EOF = do_quit  # noqa: N815
 
+    def do_run(self, arg: str) -> bool | None:
+        """run | restart: Not available, because the other nodes complete the command."""
+        self.error("a command cannot be restarted: continue, and call it again")
+        return None
+
+    do_restart = do_run
+
     def cmdloop(self, intro: object = None) -> None:
         try:
             super().cmdloop(intro)
         except OSError:  # the terminal is gone
             self.end()
+
+
+def _package_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
