@@ -4,6 +4,7 @@ Writing a state machine:
 
 - `state_machine`: the byte-level interface `StateMachine`, and the `Context` of a command.
 - `typed_machine`, `method`, `inheritance`: `Machine`, whose typed methods are commands and queries.
+- `reserved_names`: the helpers and attributes of a class that shadow what raftlog uses.
 - `atomic`: `Table`, and commands that roll back.
 - `errors`, `event`, `timer_requests`: declared errors, events and timers.
 - `handler`: functions that receive events on the leader.

@@ -674,7 +674,7 @@ def keep_former_names(cls: Any) -> None:
         for former, name in members.items():
             if name in defined:
                 setattr(cls, former, defined[name])
-            elif defined.keys() & members.keys():
+            elif defined.keys() & members.keys() and hasattr(cls, former):  # `_dropped` may be data
                 setattr(cls, name, getattr(cls, former))
     # `state_parts` replaced two methods with other signatures, so it needs adapters instead of aliases.
     if "state_parts" in defined:

@@ -16,6 +16,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.code.handler_modules import check_handler_modules
 from raftlog.machine.protocols import SharesFiles
+from raftlog.machine.reserved_names import check_reserved_names
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState
 from raftlog.machine.saving.stream_format import WITH_FILES, SnapshotHead, SnapshotRefused, StreamReader
@@ -116,8 +117,8 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
     A class with its own `write` is not tested here, but only when it takes real snapshots.
 
     Raises:
-        MachineRefused: a snapshot would lose or change something, or a handler would not run. The message says
-            how to fix the class.
+        MachineRefused: a snapshot would lose or change something, a handler would not run, or a member shadows
+            one that raftlog needs. The message says how to fix the class.
     """
     if not callable(make):
         raise MachineRefused(
@@ -125,6 +126,8 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
         )
     if isinstance(make, type) and not issubclass(make, StateMachine):
         raise MachineRefused(f"{make.__name__} is no state machine: make it a subclass of raftlog.Machine")
+    if isinstance(make, type):
+        check_reserved_names(make)
     applier = Applier(make)
     check_handler_modules(applier.class_versions.newest)
     if not (isinstance(applier.machine, Machine) and applier.machine._state):
