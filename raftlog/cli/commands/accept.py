@@ -1,20 +1,24 @@
 """`raftlog accept`: accepts a replay that differs from what was acknowledged."""
 
+import sys
 from collections.abc import Sequence
 
 import click
 
 from raftlog.admin import Absent, Forbidden, Operator, Refused, StatusReply, Unreachable
+from raftlog.admin.status import cluster_statuses, cluster_warnings
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
+from raftlog.cli.terminal import print_note
 from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.node.conditions import ACKNOWLEDGED
 
 
 @click.command("accept")
 @click.option("--machine", metavar="NAME", help="Only this state machine or shard.  [default: all]")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
-def command(invocation: Invocation, machine: str | None) -> None:
+def command(invocation: Invocation, machine: str | None, *, yes: bool) -> None:
     """Accept the differences in replay that `raftlog status` names, on all nodes.
 
     A restarted node replays its log. If a command now has another outcome than the one that was acknowledged, the
@@ -25,8 +29,13 @@ def command(invocation: Invocation, machine: str | None) -> None:
     again, and the feature level rises. It approves the loss for which a node has rejected new code. It also ends the
     notices about dropped values, unverified states, and checks of a changed class that could not run.
 
+    In a terminal, the command shows the cluster's warnings and asks first, except with --yes or --json.
+
     Exit code 1: a node did not respond; repeat the command when it does.
     """
+    # A script that captures the output may still have the terminal as its input, and nobody would see the question.
+    if not (yes or invocation.json) and sys.stdin.isatty() and sys.stderr.isatty():
+        _confirm(invocation, machine)
     rows, missing = invocation.run(lambda operator, addresses: _accept(operator, addresses, machine))
     notices = [
         {
@@ -44,6 +53,20 @@ def command(invocation: Invocation, machine: str | None) -> None:
         {"accepted": rows, "acknowledged": notices, "missing": missing},
         *(lines or ["no node has a difference to accept"]),
         failed=CommandFailed("; ".join(missing)) if missing else None,
+    )
+
+
+def _confirm(invocation: Invocation, machine: str | None) -> None:
+    statuses = invocation.run(cluster_statuses)
+    if not any(isinstance(status, StatusReply) for status in statuses.values()):
+        raise next(error for error in statuses.values() if isinstance(error, Exception))
+    for warning in cluster_warnings(statuses):
+        print_note(f"warning: {warning}")
+    click.confirm(
+        f"Accept all differences and losses in {repr(machine) if machine else 'every state machine'}? "
+        "Acknowledged state that differs is lost for good.",
+        abort=True,
+        err=True,
     )
 
 
