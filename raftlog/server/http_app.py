@@ -105,7 +105,11 @@ class HttpApp:
             past = await stack.enter_async_context(aclosing(PastReader(self._poller)))
             machines = MachinePages(self._machines, past, self._poller, context.log)
             classes = (options.machine, *options.further_machines.values())
-            v1 = (*event_routes(self._streams, v1=True), *v1_call_routes(self._machines))
+            v1 = (
+                *event_routes(self._streams, v1=True),
+                *v1_call_routes(self._machines),
+                *openapi_routes(options.machine, self._machines, v1=True),
+            )
             front_ends = FrontEndRoutes(
                 classes, self._machines, cluster.nodes, context.log, streams=self._streams, built_in=v1
             )

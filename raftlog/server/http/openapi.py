@@ -1,6 +1,7 @@
 """Generates an OpenAPI 3.1 document from the annotations and docstrings of state machines' methods.
 
-A node serves the document at `/openapi.json`, and the console builds its forms from it.
+`/v1/openapi.json` lists each method once. `/openapi.json` also has the older routes `/call/METHOD`, from which
+released clients are generated. The console builds its forms from the description of those routes.
 """
 
 import inspect
@@ -64,8 +65,10 @@ _STATUSES = {
 }
 
 
-def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequence[Route]:
+def openapi_routes(first: type[StateMachine], machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]:
     """Return the routes of `/openapi.json`, which describes the named state machine or all that the caller may read.
+
+    With `v1` the route is `/v1/openapi.json`, which omits the routes under `/call`.
 
     Calls of `first`, the class of group 0, appear under `/v1` and `/call`; the others' under `/machines/NAME`. So
     do those calls of `first` that reach another state machine unless they have a name.
@@ -77,20 +80,23 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines) -> Sequenc
         if machine_named_in(request):
             machine = machines.find(request)
             raise_if_denied(permit.why_denied_within(AccessRole.READ, machine.name))
-            return json_response(merged_document(((machine.kind, machine.name),), sharded))
+            return json_response(merged_document(((machine.kind, machine.name),), sharded, v1=v1))
         if not (running := machines.running):
-            return json_response(merged_document(((first, ""),)))
+            return json_response(merged_document(((first, ""),), v1=v1))
         allowed = (
             machine for machine in running if permit.why_denied_within(AccessRole.READ, machine.name) is None
         )
         if running[0].is_first and running[0].shards:
             sharded |= {""}
         document = merged_document(
-            tuple((machine.kind, "" if machine.is_first else machine.name) for machine in allowed), sharded
+            tuple((machine.kind, "" if machine.is_first else machine.name) for machine in allowed),
+            sharded,
+            v1=v1,
         )
         return json_response({**document, "paths": _with_required_names(document["paths"], running)})
 
-    return with_named_variant(Route("GET", "/openapi.json", AccessRole.READ, show, takes_limited_roles=True))
+    path = "/v1/openapi.json" if v1 else "/openapi.json"
+    return with_named_variant(Route("GET", path, AccessRole.READ, show, takes_limited_roles=True))
 
 
 def _with_required_names(
@@ -114,11 +120,14 @@ def _with_required_names(
 
 @lru_cache(maxsize=16)
 def merged_document(
-    machines: tuple[tuple[type[StateMachine], str], ...], sharded: frozenset[str] = frozenset()
+    machines: tuple[tuple[type[StateMachine], str], ...],
+    sharded: frozenset[str] = frozenset(),
+    *,
+    v1: bool = False,
 ) -> dict[str, Any]:
     """Merge the OpenAPI documents of several state machines, given as (class, name in paths).
 
-    `sharded` has the names of those with shards.
+    `sharded` has the names of those with shards. `v1` omits the routes under `/call`, and their schemas.
 
     Raises:
         HttpRefused: no class has named methods, or a type cannot be described.
@@ -127,14 +136,15 @@ def merged_document(
     components = Components()
     try:
         documents = [_cached(kind, name) for kind, name in typed]
-        for document in documents:
+        older = [] if v1 else documents
+        for document in older:
             components.schemas |= document["components"]["schemas"]
         paths = [typed_paths(kind, name, components, sharded=name in sharded) for kind, name in typed]
     except (TypeError, ValueError) as error:  # a retried request would crash one node after another
         raise HttpRefused(500, f"a machine's types cannot be described: {describe_error(error)}") from error
     if not documents:
         raise HttpRefused(404, "there is no machine with named methods to describe")
-    paths += [document["paths"] for document in documents]
+    paths += [document["paths"] for document in older]
     return {
         **documents[0],
         "paths": {path: item for some in paths for path, item in some.items()},
@@ -206,6 +216,7 @@ def _operation(
         "summary": text.partition("\n")[0],
         "description": "\n\n".join(filter(None, (text, _errors(call.errors)))),
         "tags": ["query" if call.is_query else "command"],
+        "deprecated": True,
         "parameters": parameters,
         "requestBody": {
             "required": bool(call.required),

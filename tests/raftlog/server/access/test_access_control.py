@@ -222,6 +222,7 @@ PAGES = [
     ("POST", "/db/execute", ""),
     ("POST", "/machines/sql/db/request", ""),
     ("GET", "/machines/topics/openapi.json", "reader broker checkout billing"),
+    ("GET", "/machines/topics/v1/openapi.json", "reader broker checkout billing"),
     *(("GET", path, "reader") for path in ("/", "/console/state", "/status", "/metrics")),
 ]
 

@@ -38,6 +38,23 @@ def test_the_document_of_the_ready_made_state_machines_is_consistent():
     assert [parameter["name"] for parameter in place["parameters"]] == ["timeout", "Idempotency-Key"]
 
 
+@pytest.mark.medium
+@pytest.mark.real
+async def test_the_document_under_v1_lists_each_method_once(tmp_path):
+    async with served(tmp_path / "node", KeyValue) as http:
+        text = await (await http.get("/v1/openapi.json")).text()
+        named = await (await http.get("/machines/kv/v1/openapi.json")).json()
+        whole = await (await http.get("/openapi.json")).json()
+    document = json.loads(text)
+    assert [path for path in document["paths"] if path.endswith("/put")] == ["/v1/put"]
+    assert [path for path in named["paths"] if path.endswith("/put")] == ["/machines/kv/v1/put"]
+    assert set(re.findall(r'#/components/schemas/([^"]+)', text)) == set(document["components"]["schemas"])
+    older = {path: item for path, item in whole["paths"].items() if document["paths"].get(path) != item}
+    assert {(path.split("/")[1], item["post"]["deprecated"]) for path, item in older.items()} == {
+        ("call", True)
+    }
+
+
 async def run(*command, cwd):
     environment = {**os.environ, "no_proxy": "127.0.0.1", "REDOCLY_TELEMETRY": "off"}
     pipes = {"stdout": asyncio.subprocess.PIPE, "stderr": asyncio.subprocess.STDOUT}
