@@ -102,13 +102,21 @@ def _shadowed_data(machine: type[Machine], owner: type) -> Iterator[_Shadowing]:
     for member in vars(owner).values():
         function = member.function if isinstance(member, Method) else as_written(member)
         if inspect.isfunction(function) and not _is_bundled(function):
-            if _PRIVATE_DATA.isdisjoint(function.__code__.co_names):
-                continue
-            for load, use in pairwise(dis.get_instructions(function)):
-                loaded = load.argval[-1:] if isinstance(load.argval, tuple) else (load.argval,)
-                if use.opcode in dis.hasname and use.argval in _PRIVATE_DATA and loaded == ("self",):
-                    is_set_at_once = use.opname == "STORE_ATTR" and function is machine.__init__
-                    yield _Shadowing(use.argval, problem, is_set_at_once, function)
+            for use in _private_data_uses(function):
+                is_set_at_once = use.opname == "STORE_ATTR" and function is machine.__init__
+                yield _Shadowing(use.argval, problem, is_set_at_once, function)
+
+
+def _private_data_uses(function: Any) -> Iterator[dis.Instruction]:
+    """Yield the instructions that assign or call one of raftlog's attributes of `self`. Reading one is harmless."""
+    if _PRIVATE_DATA.isdisjoint(function.__code__.co_names):
+        return
+    for load, use in pairwise(dis.get_instructions(function)):
+        loaded = load.argval[-1:] if isinstance(load.argval, tuple) else (load.argval,)
+        # From Python 3.12 on, LOAD_ATTR loads methods too, and then says so.
+        is_call = use.opname == "LOAD_METHOD" or (use.opname == "LOAD_ATTR" and "NULL|self" in use.argrepr)
+        if (is_call or use.opname == "STORE_ATTR") and use.argval in _PRIVATE_DATA and loaded == ("self",):
+            yield use
 
 
 @cache

@@ -110,7 +110,7 @@ def test_a_helper_of_a_mixin_is_found_on_either_side_of_machine():
         "def _leave_out(self, gap): ...",
         "_dropped: int = 0",
         "_parts: list[int]\ndef __init__(self): self._parts = []",
-        "def is_open(self, door): return door._state",
+        "def is_open(self, door): return door._state() and self._state.names",
     ],
 )
 def test_overrides_and_harmless_names_pass_in_silence(members, bases):
