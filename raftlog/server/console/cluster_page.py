@@ -119,6 +119,7 @@ class ClusterPage:
                     else {}
                 ),
                 "series": self._poller.history.series(_seconds(request)),
+                "marks": msgspec.to_builtins(self._poller.marks.since(time.time() - _seconds(request))),
                 "entries": self._newest_entries(shown_group, request[CALLER_ROLE]),
                 "may_act": request[CALLER_ROLE] >= AccessRole.ADMIN,
             }

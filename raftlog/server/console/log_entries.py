@@ -5,7 +5,8 @@ from importlib import import_module
 
 import msgspec
 
-from raftlog.core.entry import Command, Entry, EntryKind, decode_commands
+from raftlog.core.deployment import Switch, record_in, table_limit_in
+from raftlog.core.entry import NEW_HISTORY, Command, Entry, EntryKind, decode_commands
 from raftlog.core.membership import decode_membership
 from raftlog.machine.builtin.tables import TABLES, display_name
 from raftlog.machine.call_errors import call_error
@@ -17,9 +18,28 @@ from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.console.page import explain, sentence
 from raftlog.util.text import printable
+from raftlog.util.units import format_size
 
 _MAX_CHARACTERS = 160
 """Max characters of one argument, and of one line."""
+_HOUSEKEEPING = {
+    "session open": "a client opens a session",
+    "session renew": "a client renews its session",
+    "session close": "a client closes its session",
+    "session expire": "idle sessions expire",
+    "machine place": "replicas are assigned to nodes",
+    "machine revise": "the list of state machines changes",
+    "handler declare": "the leader declares its handlers",
+    "handler acknowledge": "a handler has processed events",
+    "handler fail": "a handler has failed",
+    "handler skip": "an operator skips an event",
+    "handler remove": "an operator removes a handler",
+    "handler resume": "handlers resume",
+    "shard declare": "the shard learns its number",
+    "Timers.tick": "the clock of the timers advances",
+    "Timers.resume": "timers resume",
+}
+"""Descriptions of the built-in commands whose arguments mean nothing to a user, by `display_name`."""
 
 
 def entry_rows(
@@ -28,11 +48,13 @@ def entry_rows(
     """Return a row for each command and for each entry of another kind, newest first.
 
     `results` are those of the state machine class `kind`, by log index. The row of a command that did not succeed
-    has an `outcome`: `rejected`, `failed`, or `unknown` if this node got the entry's effects from a snapshot.
+    has an `outcome`: `rejected`, `failed`, or `unknown` if this node got the entry's effects from a snapshot. A row
+    about raftlog's own housekeeping has `internal`.
     """
     rows: list[dict[str, object]] = []
-    for entry in sorted(entries, key=lambda entry: entry.index, reverse=True):
-        for row in _rows(entry, results.get(entry.index), kind):
+    by_index = {entry.index: entry for entry in entries}
+    for index, entry in sorted(by_index.items(), reverse=True):
+        for row in _rows(entry, by_index.get(index - 1), results.get(index), kind):
             if len(rows) == limit:
                 return rows
             rows.append({"index": entry.index, "time": entry.log_time / 1e6, **row})
@@ -45,21 +67,40 @@ def without_arguments(rows: Iterable[dict[str, object]]) -> list[dict[str, objec
 
 
 def _rows(
-    entry: Entry, results: Sequence[Result] | None, kind: type[StateMachine]
-) -> Iterator[dict[str, str]]:
+    entry: Entry, previous: Entry | None, results: Sequence[Result] | None, kind: type[StateMachine]
+) -> Iterator[dict[str, object]]:
     match entry.kind:
         case EntryKind.COMMANDS:
             for ordinal, command in reversed(list(enumerate(decode_commands(entry.payload)))):
                 result = None if results is None else results[ordinal]
-                yield {"text": _format_call(command, kind), **_outcome(command, result, kind)}
+                words = _HOUSEKEEPING.get(display_name(command)) if command.machine in TABLES else None
+                call = {"text": words, "internal": True} if words else {"text": _format_call(command, kind)}
+                yield {**call, **_outcome(command, result, kind)}
         case EntryKind.MEMBERSHIP:
             membership = decode_membership(entry.payload)
             voters = ", ".join(member.name for member in membership.members if membership.may_vote(member.id))
             yield {"text": f"membership: {voters} vote"}
         case EntryKind.NO_OP:
-            yield {"text": f"a leader begins term {entry.term}"}
+            yield from _no_op_rows(entry, previous)
         case EntryKind.TRUNCATION_MARK:
             yield {"text": "the log was truncated"}
+
+
+def _no_op_rows(entry: Entry, previous: Entry | None) -> Iterator[dict[str, object]]:
+    """Describe a no-op, newest first. The first entry of a term may also switch to new code."""
+    is_empty = not entry.payload.removeprefix(NEW_HISTORY)
+    if isinstance(switch := record_in(entry), Switch):
+        yield {"text": printable(f"code is deployed: {switch.code}")}
+    elif (limit := table_limit_in(entry)) is not None:
+        yield {
+            "text": f"scarce disk space limits tables to {format_size(limit)}"
+            if limit
+            else "tables may grow again"
+        }
+    elif not is_empty:
+        yield {"text": "the nodes compare their states", "internal": True}
+    if is_empty if previous is None else previous.term < entry.term:
+        yield {"text": f"a leader begins term {entry.term}"}
 
 
 def _outcome(command: Command, result: Result | None, kind: type[StateMachine]) -> dict[str, str]:

@@ -2,11 +2,12 @@
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.status import NodeStatuses, cluster_statuses
+from raftlog.server.console.plot_marks import PlotMarks
 from raftlog.server.console.time_series import SPACING, LoadHistory, NodeLoad, Sample
 
 _FRESH_SECONDS = 0.9
@@ -16,7 +17,7 @@ _FIRST_POLL_SECONDS = 2.0
 
 
 class StatusPoller:
-    """Caches the status of all members, and records the history of their load."""
+    """Caches the status of all members, and records the history of their load, elections and deployments."""
 
     def __init__(self, address: str, new_operator: Callable[[], Operator]) -> None:
         """Create the poller, which finds the members through this node's own `address`."""
@@ -24,6 +25,7 @@ class StatusPoller:
         self._operator = new_operator()
         self.address = address
         self.history = LoadHistory()
+        self.marks = PlotMarks()
         self.latest: NodeStatuses = {}
         """The result of the last poll."""
         self._began_at = self._polled_at = -_FRESH_SECONDS
@@ -44,7 +46,9 @@ class StatusPoller:
                 self._began_at = time.monotonic()
                 self.latest = await self._poll()
                 self._polled_at = time.monotonic()
-                self.history.add(_sample(self.latest))
+                now, views = time.time(), group_views(self.latest.values())
+                self.history.add(_sample(now, self.latest, views))
+                self.marks.add(now, views)
         return self.latest
 
     async def aclose(self) -> None:
@@ -59,11 +63,11 @@ class StatusPoller:
         return statuses
 
 
-def _sample(statuses: NodeStatuses) -> Sample:
+def _sample(now: float, statuses: NodeStatuses, groups: Sequence[GroupView]) -> Sample:
     replies = [answer for answer in statuses.values() if isinstance(answer, StatusReply) and answer.groups]
-    views: dict[int, GroupView] = {view.group: view for view in group_views(replies)}
+    views: dict[int, GroupView] = {view.group: view for view in groups}
     return Sample(
-        time.time(),
+        now,
         {
             reply.name: NodeLoad(
                 applied=reply.load.applied,

@@ -8,6 +8,8 @@ const [LEFT, RIGHT, TOP, BOTTOM] = [62, 14, 8, 22];
 const OLD_SECONDS = 35;
 const GAP_SECONDS = 50;
 const DOT = "m-1,0a1,1 0 1 0 2,0a1,1 0 1 0 -2,0";
+// The symbol of each kind of mark, and its height. A deployment mostly comes with an election, so the heights differ.
+const SYMBOLS = { election: ["▼", TOP + 2], deployment: ["◆", HEIGHT - BOTTOM + 4] };
 const TICK_SECONDS = [15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800];
 
 function element(name, attributes, label = "") {
@@ -56,9 +58,9 @@ function legend(label, points, show, end) {
 
 /**
  * Draw into `figure`. `series` maps names to lists of [seconds, value or null]; `show` writes a value with its unit;
- * the scale goes up to `least` at least.
+ * the scale goes up to `least` at least. Each of `marks` is a vertical line.
  */
-export function draw(figure, { title, show, least }, series, start, end) {
+export function draw(figure, { title, show, least }, series, marks, start, end) {
   const lines = Object.entries(series).map(([label, points]) => [label, points.filter((point) => point[0] >= start)]);
   const values = lines.flatMap(([, points]) => points.map((point) => point[1]).filter((value) => value !== null));
   const top = roundUp(values.reduce((most, value) => Math.max(most, value), least));
@@ -67,6 +69,13 @@ export function draw(figure, { title, show, least }, series, start, end) {
   const y = (value) => HEIGHT - BOTTOM - (value / top) * (HEIGHT - TOP - BOTTOM);
   const svg = element("svg", { viewBox: `0 0 ${width} ${HEIGHT}`, role: "img", "aria-label": `${title}, up to ${show(top)}` });
   svg.append(...axes(width, x, y, top, start, end, show));
+  for (const { kind, time, text } of marks) {
+    const [mark, at] = [element("g", { class: `mark ${kind}` }), x(Math.min(time, end))];
+    mark.append(element("title", {}, text), element("line", { x1: at, x2: at, y1: TOP, y2: y(0) }));
+    const [symbol, height] = SYMBOLS[kind];
+    mark.append(element("text", { x: at, y: height, "text-anchor": "middle" }, symbol));
+    svg.append(mark);
+  }
   if (values.length === 0) svg.append(element("text", { x: x((start + end) / 2), y: y(top * 0.7), "text-anchor": "middle" }, "no data"));
   const caption = make("figcaption", {}, make("strong", {}, title));
   lines.forEach(([label, points], number) => {

@@ -1,6 +1,7 @@
 // The plots of the cluster's load over the selected time span.
 
 import { $, make } from "./dom.js";
+import { rememberMarks, showMarks } from "./marks.js";
 import { draw } from "./plot.js";
 import { count, duration, perSecond } from "./units.js";
 
@@ -37,8 +38,10 @@ export function showPlots(state, seconds) {
   if (seconds) remember(state.series, seconds, state.now);
   const firsts = Object.values(known.series.behind ?? {}).map((points) => points[0][0]);
   const start = Math.max(state.now - span(), Math.min(state.now - LEAST_SECONDS, ...firsts));
+  rememberMarks(state);
+  const marks = showMarks(state, start);
   for (const key of Object.keys(PLOTS)) {
     if (!$(`#plot-${key}`)) $("#plots").append(make("figure", { id: `plot-${key}` }));
   }
-  for (const [key, plot] of Object.entries(PLOTS)) draw($(`#plot-${key}`), plot, known.series[key] ?? {}, start, state.now);
+  for (const [key, plot] of Object.entries(PLOTS)) draw($(`#plot-${key}`), plot, known.series[key] ?? {}, marks, start, state.now);
 }

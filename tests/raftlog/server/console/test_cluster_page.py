@@ -74,6 +74,8 @@ async def test_the_console_shows_and_controls_the_cluster(page: Page, tmp_path: 
         await page.click("Make leader")
         await page.click("Make leader", "#confirm")
         await page.shows("leads now", "#note")
+        await page.shows("leads term", "#marks")
+        assert await page.run("document.querySelectorAll('figure:has(.mark.election)').length") == 4
 
         await third.aclose()
         await page.until("document.querySelector('#health').innerText == 'Serving, with warnings'")
