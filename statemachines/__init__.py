@@ -3,7 +3,7 @@
 - `kv`, `lock`, `queue`, `sql`, `topics`: a key-value store, locks, a job queue, SQLite and Kafka-compatible topics.
 - `counter`, `register`, `bank`, `lists`, `sets`: small state machines for learning and for consistency tests.
 - `held`: the client-side helpers for holding a lock.
-- `arguments`: lets Python callers pass text and `timedelta`s.
+- `conversions`: lets Python callers pass text and `timedelta`s.
 - `cli_arguments`, `console`: what the command-line plugins share, and the console's pages for queues and locks.
 """
 

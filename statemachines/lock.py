@@ -18,7 +18,7 @@ from typing import Annotated
 import msgspec
 
 from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
-from statemachines.arguments import IN_MILLISECONDS, as_milliseconds, converting
+from statemachines.conversions import IN_MILLISECONDS, as_milliseconds, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a lease, in milliseconds."""

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from raftlog import Context, Machine, MachineError, Undo, command, query
-from statemachines.arguments import IN_MILLISECONDS, as_milliseconds, converting
+from statemachines.conversions import IN_MILLISECONDS, as_milliseconds, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a claim, in milliseconds."""

@@ -6,7 +6,8 @@ or error messages, which may be secret.
 
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
@@ -21,16 +22,25 @@ API_MODULE: Final = "opentelemetry.trace"
 
 class _Thread(threading.local):
     is_untraced = False
-    """Set during a simulation, in which an exporter would read the clock and open sockets."""
 
 
-this_thread: Final = _Thread()
+_this_thread: Final = _Thread()
+
+
+@contextmanager
+def switched(*, is_on: bool) -> Iterator[None]:
+    """Turn the spans of this thread's calls off, as in a simulation, or on again."""
+    was_untraced, _this_thread.is_untraced = _this_thread.is_untraced, not is_on
+    try:
+        yield
+    finally:
+        _this_thread.is_untraced = was_untraced
 
 
 def is_tracing() -> bool:
     """Return whether the application has set a tracer provider. That may happen after the client has opened."""
     api = sys.modules.get(API_MODULE)
-    if (get_provider := getattr(api, "get_tracer_provider", None)) is None or this_thread.is_untraced:
+    if (get_provider := getattr(api, "get_tracer_provider", None)) is None or _this_thread.is_untraced:
         return False
     return type(get_provider()).__module__ != API_MODULE  # the API's own providers record nothing
 

@@ -94,7 +94,7 @@ class Method(Generic[Direct, Wire, R_co]):
         self.direct: Callable[..., R_co] | None = None
         """What a direct call runs in place of `function`, if the method belongs to an atomic class or has `convert`."""
         self.convert: Callable[..., tuple[object, ...]] | None = None
-        """Turns a Python caller's arguments into those to encode (`statemachines.arguments`)."""
+        """Turns a Python caller's arguments into those to encode (`statemachines.conversions`)."""
         self.name: str = function.__name__
         """The wire id."""
         self.aliases = aliases

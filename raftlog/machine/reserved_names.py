@@ -41,7 +41,7 @@ class _Shadowing(NamedTuple):
 
 
 def check_reserved_names(machine: type[StateMachine]) -> None:
-    """Reject a class whose member would break all its commands or all its queries, and warn of other shadowing.
+    """Reject a class whose member would make the class useless, and warn of other shadowing.
 
     A method that overrides another on purpose, and accepts the same call, is fine.
 
@@ -51,11 +51,11 @@ def check_reserved_names(machine: type[StateMachine]) -> None:
     if not issubclass(machine, Machine):
         return
     methods = [method.call for method in machine_methods(machine).values()]
-    vital = {"name", "check", "_state"}
-    if any(method.is_query for method in methods):
-        vital |= {"query", "_queries"}
-    if not all(method.is_query for method in methods):
-        vital |= {"apply", "apply_run", "_commands"}
+    vital = {"name", "check", "_state", "_commands", "_queries"}
+    if all(method.is_query for method in methods):
+        vital |= {"query"}
+    else:  # with broken queries, a program may still rely on the commands and their events
+        vital |= {"apply", "apply_run"}
     for owner in machine.__mro__[:-1]:
         if _is_bundled(owner):
             continue

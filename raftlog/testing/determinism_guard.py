@@ -17,6 +17,7 @@ from types import FrameType, ModuleType
 from typing import Any
 
 from raftlog.checks.detectors.side_effects import CLOCK_ADVICE, RANDOM_ADVICE, OutsideEffect
+from raftlog.client import tracing
 
 _OBSERVERS = frozenset(
     {"logging", "_pytest", "pytest", "pluggy", "coverage", "hypothesis", "pdb", "bdb", "cProfile"}
@@ -94,7 +95,8 @@ def sealed() -> Iterator[None]:
     undo = list(_install_guards(threading.get_ident())) if not _GuardState.depth else []
     _GuardState.depth += 1
     try:
-        yield
+        with tracing.switched(is_on=False):  # spans would read the clock, and be exported
+            yield
     finally:
         _GuardState.depth -= 1
         for owner, name, original in reversed(undo):

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from statemachines.arguments import as_bytes, as_milliseconds
+from statemachines.conversions import as_bytes, as_milliseconds
 from statemachines.kv.values import Condition, HistoryLimits, IfValue, Operation, Put
 
 _Arguments: TypeAlias = tuple[object, ...]

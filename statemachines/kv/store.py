@@ -22,7 +22,7 @@ from raftlog import (
     command,
     query,
 )
-from statemachines.arguments import converting
+from statemachines.conversions import converting
 from statemachines.kv import arguments
 from statemachines.kv.events import BulkDeleted, Changed
 from statemachines.kv.history import Bounds, BulkDeletion, History, Write, snapshot_records

@@ -8,7 +8,7 @@ import msgspec
 
 import raftlog
 from raftlog import MachineError
-from statemachines.arguments import IN_MILLISECONDS
+from statemachines.conversions import IN_MILLISECONDS
 from statemachines.kv.readable import ReadableOrAbsent, ReadableValue
 from statemachines.kv.version_ranges import FOREIGN_VERSION, may_be_in_range
 

@@ -47,14 +47,11 @@ def warnings_of(machine):
         ("apply", "def apply(self, discount): ..."),
         ("apply", "def apply(self, discount: int, total: int) -> int: ..."),
         ("apply_run", "def apply_run(self): ..."),
-        ("query", "def query(self): ..."),
-        ("query", "def query(self, text: str) -> list[str]: ..."),
-        ("query", "query: str\ndef __init__(self): self.query = ''"),
+        ("_queries", "_queries: int = 0"),
         ("name", "def name(self): ..."),
         ("_state", "_state: str = 'open'"),
         ("_state", "def __init__(self): self._state = {}"),
         ("_commands", "_commands: list[str]\ndef __init__(self): self._commands = []"),
-        ("_queries", "_queries: int = 0"),
     ],
 )
 def test_a_member_that_breaks_all_commands_or_all_queries_is_rejected(name, members, bases):
@@ -66,6 +63,9 @@ def test_a_member_that_breaks_all_commands_or_all_queries_is_rejected(name, memb
 @pytest.mark.parametrize(
     "name, members",
     [
+        ("query", "def query(self): ..."),
+        ("query", "def query(self, text: str) -> list[str]: ..."),
+        ("query", "query: str\ndef __init__(self): self.query = ''"),
         ("query", "def query(self, text): return []"),
         ("check", "@passing_on\ndef check(self, key): ..."),
         ("method_of", "def method_of(self): ..."),

@@ -62,7 +62,10 @@ def _warn_of_bare_number(number: int) -> None:
     """Log one warning per process if an application has passed a number that probably means seconds."""
     global _has_warned  # noqa: PLW0603
     frame = sys._getframe()
-    while frame.f_back is not None and frame.f_globals.get("__name__", "").endswith(".arguments"):
+    while frame.f_back is not None and frame.f_globals.get("__name__", "") in (
+        __name__,
+        "statemachines.kv.arguments",
+    ):
         frame = frame.f_back
     # Skip the client's frames. The ready-made front ends and the laboratory know the unit.
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("raftlog."):

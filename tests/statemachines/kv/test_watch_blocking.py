@@ -1,0 +1,76 @@
+"""`BlockingWatch` and the streams behind it: timeouts that lose nothing, and a stop from another thread."""
+
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import pytest
+
+from raftlog import NOW, BlockingClient
+from statemachines.kv import Changed, KeyValue
+from statemachines.kv.watch import BlockingWatch, Watch
+from tests.support.polling import wait_until
+from tests.support.processes import serving_node
+
+pytestmark = [pytest.mark.real, pytest.mark.medium]
+BRIEF = timedelta(milliseconds=20)
+
+
+@pytest.fixture(scope="module")
+def address(tmp_path_factory):
+    with serving_node(tmp_path_factory.mktemp("node") / "n1") as address:
+        yield address
+
+
+@pytest.fixture
+def client(address):
+    with BlockingClient(address, deadline=timedelta(minutes=1), session_ttl=timedelta(minutes=1)) as client:
+        yield client
+
+
+def test_a_timeout_loses_no_change_and_does_not_move_the_position(client):
+    client.call(KeyValue.put, "a/1", "one")
+    with BlockingWatch(client, "a/") as watch:
+        assert watch.get().text == "one"
+        with pytest.raises(TimeoutError):
+            watch.get(BRIEF)
+        client.call(KeyValue.put, "a/2", "two")
+        wait_until(watch._changes._fetch.done)
+        with BlockingWatch(client, "a/", start=watch.position) as resumed:
+            assert resumed.get().text == "two"
+        assert watch.get(0).text == "two"
+    assert list(watch) == []
+
+
+def test_now_is_the_moment_of_the_call(client):
+    client.call(KeyValue.put, "b/1", "old")
+    with BlockingWatch(client, "b/", start=NOW) as watch:
+        client.call(KeyValue.put, "b/2", "new")
+        assert next(watch).text == "new"
+
+
+@pytest.mark.parametrize(
+    "begin",
+    [
+        lambda client: BlockingWatch(client, "c/", start=NOW),
+        lambda client: client.follow(lambda client: Watch(client, "c/", start=NOW).batches()),
+        lambda client: client.subscribe(Changed, prefix="c/", start=NOW),
+    ],
+    ids=["watch", "generator", "subscription"],
+)
+def test_another_thread_ends_the_loop(client, begin):
+    stream = begin(client)
+    with pytest.raises(TimeoutError):
+        stream.get(BRIEF)
+    with ThreadPoolExecutor() as threads:
+        loop = threads.submit(list, stream)
+        wait_until(loop.running)
+        stream.close()
+        assert loop.result(60) == []
+
+
+def test_closing_after_the_client_is_harmless(address):
+    with BlockingClient(address) as client:
+        watch = BlockingWatch(client, "d/")
+        with pytest.raises(TimeoutError):
+            watch.get(BRIEF)
+    watch.close()
