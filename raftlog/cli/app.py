@@ -27,6 +27,7 @@ _COMMANDS_BY_TASK = {
     "Develop": {
         "cluster": "Run a cluster on this host; --reload deploys on save.",
         "call": "Call any method of a state machine, or list the methods.",
+        "tables": "List the tables of a state machine, or the rows of a table.",
         "status": "Show every node: role, term, indexes, lag.",
         "kill": "Kill the leader, or another node, of a local cluster.",
         "restart": "Restart the nodes of a local cluster one at a time.",

@@ -140,6 +140,10 @@ CHECKS_MIGRATED_VALUES = 11
 """The first level at which a migration fails if it forgets a filled attribute, or leaves one that varies."""
 KEEPS_REBUILT_TABLES = 11
 """The first level at which a table that a rename replaces keeps its referring rows, and all other drops warn."""
+COPIES_TABLES = 11
+"""The first level at which a command may use `copy` and `|` on a table."""
+HAS_SAVEPOINTS = 11
+"""The first level at which a command may use `Context.savepoint`."""
 SHARES_TABLES = 11
 """The first level at which snapshots share the files of tables, instead of holding their rows."""
 NAMES_ENVIRONMENT = 11

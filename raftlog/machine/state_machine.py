@@ -6,6 +6,7 @@ the end keep classes working that define the members of `protocols` under their 
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
 from datetime import datetime, timedelta
 from hashlib import blake2b
 from random import Random
@@ -72,6 +73,7 @@ class Context:
     """
 
     __slots__ = (
+        "_atomic_machine",
         "_bind",
         "_outlet",
         "_random",
@@ -138,6 +140,8 @@ class Context:
         self._random: Random | None = None
         self._seeded_for = -1
         self._outlet = outlet
+        self._atomic_machine: Any = None
+        """The instance of an atomic class whose call has received this context, while that call runs."""
         self.emitted: list[AnyEvent] = []
         """The events emitted through this context, if it was created without an `outlet`."""
         self.timer_changes: list[TimerChange] = []
@@ -364,6 +368,28 @@ class Context:
 
     def _change_type(self, keep_on_error: bool) -> type[TimerChange]:
         return KeptTimerChange if keep_on_error and self.level >= KEEPS_EFFECTS else TimerChange
+
+    def savepoint(self) -> AbstractContextManager[None]:
+        """Return a block whose changes are rolled back if it raises, so that the command can catch the error and go on.
+
+        The rollback covers rows, attributes, events and timer changes. Objects of the state are restored in place, so
+        your variables still refer to the state. Other local values and `random` are not rolled back. Blocks may nest.
+
+        Raises:
+            TypeError: the class is not atomic (`raftlog docs tables`).
+            RuntimeError: some members still run a release without savepoints, or a migration is running.
+
+        Example:
+            with suppress(OutOfStock), context.savepoint():
+                self.reserve(context, order)
+        """
+        if self._atomic_machine is None:
+            raise TypeError(
+                "context.savepoint() works only in a command of an atomic class, because raftlog cannot roll back any "
+                "other state: give the class a Table or atomic=True. In an SqlMachine, use self.db.part()"
+            )
+        block: AbstractContextManager[None] = self._atomic_machine._raftlog_savepoint(self)
+        return block
 
     def _savepoint(self) -> Callable[[], None]:
         """Return a function that discards the events and timer changes from now on."""

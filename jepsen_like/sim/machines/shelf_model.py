@@ -1,5 +1,6 @@
 """`ShelfModel`: what `Shelves` must do for one key, written with a dict and none of raftlog's code."""
 
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import TypeAlias, get_args
@@ -8,7 +9,7 @@ from jepsen_like.sim.machines.shelves import SLOTS, Action, Ending, Program, Rej
 
 Outcome: TypeAlias = tuple[str, list[int] | None]
 """The name of a command's error, or an empty string, and the numbers that the command reports."""
-_ACTIONS: tuple[Action, ...] = (*get_args(Action), "fill", "edit")
+_ACTIONS: tuple[Action, ...] = (*get_args(Action), "fill", "edit", "begin", "undo")
 _FAILURES: tuple[Ending, ...] = get_args(Ending)[1:]
 _DECLARED_SHARE = 0.7
 """Most failures are declared errors, which report what the steps have seen, and cost no traceback."""
@@ -26,12 +27,15 @@ class ShelfModel:
     counts: tuple[int, ...] = ()
     events: tuple[int, ...] = ()
     rung: int = 0
+    prices: frozenset[tuple[int, int]] = frozenset()
 
     @property
     def shelf(self) -> Shelf:
         """The stored state once all timers have run."""
         boxes = [(slot, box[0], box[1:]) for slot, box in sorted(self.boxes.items())]
-        return Shelf(self.revision, boxes, sorted(self.labels), list(self.counts), self.rung)
+        return Shelf(
+            self.revision, boxes, sorted(self.labels), list(self.counts), self.rung, sorted(self.prices)
+        )
 
     def generate(self, random: Random, max_steps: int) -> Program:
         """Return a random next program. A quarter of the programs fail."""
@@ -46,7 +50,15 @@ class ShelfModel:
         # Copying each box by itself ends the aliases of the previous program.
         boxes = {slot: box.copy() for slot, box in self.boxes.items()}
         changed = replace(self, revision=self.revision + 1, boxes=boxes)
-        seen = [number for step in program.steps for number in changed._run_step(*step)]
+        seen, savepoints = list[int](), list[tuple[ShelfModel, list[int]]]()
+        for step in program.steps:
+            if step.action == "begin":
+                savepoints.append(deepcopy((changed, seen)))
+            elif step.action in ("release", "undo") and savepoints:
+                before = savepoints.pop()
+                changed, seen = before if step.action == "undo" else (changed, seen)
+            else:
+                seen += changed._run_step(*step)
         match program.ending:
             case "returns":
                 return changed, ("", seen)
@@ -94,6 +106,8 @@ class ShelfModel:
                 even, odd = self.counts or (0, 0)
                 self.counts = (even, odd + number) if slot % 2 else (even + number, odd)
                 return list(self.counts)
+            case "price":
+                self.prices ^= {(slot % 5 - 2, 2 - number % 5)}
             case "emit":
                 self.events += (number,)
             case "timer" if number % 4:

@@ -1,16 +1,22 @@
 """`Shelves`: a class with tables and plain attributes, whose command runs a list of steps and may then fail."""
 
+from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
+from decimal import Decimal
 from itertools import islice
 from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 from raftlog import ByKey, Context, Event, Machine, MachineError, Table, command, query
+from raftlog.core.versions import HAS_SAVEPOINTS
 from raftlog.machine.division import Owns
 
 Action: TypeAlias = Literal[
-    "put", "fill", "pop", "edit", "alias", "range", "shift", "drain", "label", "count", "emit", "timer"
-]
+    "put", "fill", "pop", "edit", "alias", "range", "shift", "drain", "label", "count", "emit", "timer",
+    "price", "begin", "release", "undo",
+]  # fmt: skip
+"""`begin` opens a savepoint. `release` and `undo` end the innermost one, or do nothing outside any."""
 Ending: TypeAlias = Literal["returns", "rejects", "crashes", "bad-row", "bad-attribute", "long-key"]
 """How a command ends after its steps. Only a command that `returns` changes anything."""
 SLOTS = 24
@@ -42,6 +48,8 @@ class Shelf(NamedTuple):
     counts: list[int]
     rung: int
     """The sum of the numbers of the timers that have run."""
+    prices: list[tuple[int, int]]
+    """The tenths and the quarters of each price."""
 
 
 @dataclass
@@ -52,6 +60,10 @@ class Box:
 
 class Rejected(MachineError):
     seen: list[int]
+
+
+class _Undone(Exception):
+    pass
 
 
 class Noted(Event):
@@ -65,6 +77,7 @@ class Shelves(Machine, emits=[Noted]):
     boxes: Table[tuple[str, int], Box]
     labels: Annotated[Table[str, set[str]], ByKey]
     rung: Annotated[Table[str, int], ByKey]
+    prices: Annotated[Table[tuple[str, Decimal, float], None], ByKey]
     revisions: Annotated[dict[str, int], ByKey]
     counts: Annotated[dict[str, list[int]], ByKey]
 
@@ -80,7 +93,8 @@ class Shelves(Machine, emits=[Noted]):
         if self.revisions.get(key, 0) != revision:
             return None
         self.revisions[key] = revision + 1
-        seen = [number for step in steps for number in self._run_step(context, key, step)]
+        runnable = steps if context.level >= HAS_SAVEPOINTS else _without_savepoints(steps)
+        seen = self._run_steps(context, key, iter(runnable), is_nested=False)
         if ending != "returns":
             self._leave_traces(context, key)
         match ending:
@@ -109,7 +123,11 @@ class Shelves(Machine, emits=[Noted]):
     def read_shelf(self, key: str) -> Shelf:
         boxes = [(slot, box.weight, box.marks) for (_, slot), box in self.boxes.range(prefix=(key,))]
         labels, counts = sorted(self.labels.get(key, ())), self.counts.get(key, [])
-        return Shelf(self.revisions.get(key, 0), boxes, labels, counts, self.rung.get(key, 0))
+        prices = [
+            (int(tenths * 10), int(quarters * 4))
+            for (_, tenths, quarters), _ in self.prices.range(prefix=(key,))
+        ]
+        return Shelf(self.revisions.get(key, 0), boxes, labels, counts, self.rung.get(key, 0), prices)
 
     def keep_keys(self, owns: Owns) -> None:
         for key, slot in self.boxes:
@@ -120,6 +138,21 @@ class Shelves(Machine, emits=[Noted]):
         """Emit an event and set a timer, which the coming failure must undo."""
         context.emit(Noted(key, -1), key=key)
         context.call_after(_TIMER_DELAY, self.ring, key, 1)
+
+    def _run_steps(self, context: Context, key: str, steps: Iterator[Step], *, is_nested: bool) -> list[int]:
+        """Run the steps up to the end of the present savepoint."""
+        seen = list[int]()
+        for step in steps:
+            if step.action == "begin":
+                with suppress(_Undone), context.savepoint():
+                    seen += self._run_steps(context, key, steps, is_nested=True)
+            elif is_nested and step.action == "undo":
+                raise _Undone
+            elif is_nested and step.action == "release":
+                break
+            else:
+                seen += self._run_step(context, key, step)
+        return seen
 
     def _run_step(self, context: Context, key: str, step: Step) -> list[int]:
         (action, slot, number), boxes, seen = step, self.boxes, list[int]()
@@ -158,6 +191,12 @@ class Shelves(Machine, emits=[Noted]):
             case "count":
                 self.counts.setdefault(key, [0, 0])[slot % 2] += number
                 seen += self.counts[key]
+            case "price":
+                # The same key has several spellings, such as 0.1 and 0.100.
+                zeros = number % 3
+                price = key, Decimal(f"{(slot % 5 - 2) * 10**zeros}e-{1 + zeros}"), (number % 5 - 2) / -4
+                if self.prices.pop(price, True):
+                    self.prices[price] = None
             case "emit":
                 context.emit(Noted(key, number), key=key)
             case "timer":
@@ -165,3 +204,18 @@ class Shelves(Machine, emits=[Noted]):
             case _:
                 pass
         return seen
+
+
+def _without_savepoints(steps: list[Step]) -> list[Step]:
+    """Return steps with the same effect, for a feature level that has no savepoints."""
+    kept, starts = list[Step](), list[int]()
+    for step in steps:
+        if step.action == "begin":
+            starts.append(len(kept))
+        elif step.action == "undo" and starts:
+            del kept[starts.pop() :]
+        elif step.action == "release" and starts:
+            starts.pop()
+        else:
+            kept.append(step)
+    return kept

@@ -7,8 +7,9 @@
 - `store`: the encoded state of one instance, and the beginning and end of its calls.
 - `transaction`: the objects that one call has fetched or assigned.
 - `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
+- `savepoints`, `object_image`: roll back a block within a call, and restore its objects in place.
 - `access`: reads, measures, divides and releases a state between calls.
-- `paging`: the built-in query behind the console's pages of rows.
+- `paging`: the built-in query behind the pages of rows in the console and in `raftlog tables`.
 - `comparison`, `references`: find the rows that a long call has not changed, and can no longer reach.
 - `unstored`: the rules for attributes that are no fields.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.

@@ -5,7 +5,11 @@ no other type can misread it. Each part of a tuple ends with `00 01`, and its ze
 """
 
 import datetime as dt
+import math
+import struct
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from decimal import Decimal
 from enum import Enum
 from itertools import cycle
 from numbers import Number
@@ -27,6 +31,13 @@ _OFFSET_UNITS: Final = dt.timedelta(hours=1), dt.timedelta(minutes=1), _MICROSEC
 _EPOCH: Final = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 _EPOCHS: Final = _EPOCH.replace(tzinfo=None), _EPOCH
 _PART_END: Final = b"\0\1"
+_INVERTED: Final = bytes(range(255, -1, -1))
+"""A translation that reverses the order of bytes."""
+_DOUBLE: Final = struct.Struct(">d")
+_WITHOUT_DIGITS: Final = {b"\0": Decimal("-Infinity"), b"\2": Decimal(0), b"\4": Decimal("Infinity")}
+_NEGATIVE, _POSITIVE = b"\1", b"\3"
+_MAX_WHOLE_DIGITS: Final = 28
+"""A whole `Decimal` of up to so many digits comes back without an exponent: as 100, and not as 1E+2."""
 
 
 class KeyCodec:
@@ -74,8 +85,8 @@ def key_codec(node: shapes.Type, *, only_utc: bool = False) -> KeyCodec:
             return _Scalar(classes[0], only_utc)
         case _:
             raise UnsupportedType(
-                "has keys that a table cannot sort: use str, bytes, int, bool, UUID, date, datetime, an enum, or a "
-                "tuple or NamedTuple of these. In place of a float or Decimal, count a small unit as an int"
+                "has keys that a table cannot sort: use str, bytes, int, float, Decimal, bool, UUID, date, datetime, "
+                "an enum, or a tuple or NamedTuple of these"
             )
 
 
@@ -113,6 +124,12 @@ class _Scalar(KeyCodec):
             and self._cls(number) == number
         ):
             return self._cls(number)
+        if self._cls is Decimal and isinstance(key, int | float):
+            return Decimal.from_float(key)  # noqa: FURB164 - the constructor depends on the context
+        if self._cls is float and isinstance(key, Number):
+            with suppress(OverflowError, ValueError):
+                if float(number) == number:
+                    return float(number)
         raise _mismatch(self._cls.__name__, key)
 
 
@@ -187,6 +204,51 @@ def _unpack_int(data: bytes) -> int:
     return int.from_bytes(data[1:]) - (1 << 8 * (len(data) - 1) if data[0] < 128 else 0)
 
 
+def _not_a_number() -> TypeError:
+    return TypeError(
+        "NaN cannot be a key, because it has no order and does not equal itself: check for NaN first"
+    )
+
+
+def _pack_float(number: float) -> bytes:
+    """Encode a float in IEEE 754 format, with the sign bit flipped, and all other bits too if it is negative."""
+    if math.isnan(number):
+        raise _not_a_number()
+    data = _DOUBLE.pack(number or 0.0)  # -0.0 is the same key
+    return data.translate(_INVERTED) if number < 0 else bytes((data[0] | 0x80,)) + data[1:]
+
+
+def _unpack_float(data: bytes) -> float:
+    data = data.translate(_INVERTED) if data[0] < 0x80 else bytes((data[0] & 0x7F,)) + data[1:]
+    return float(_DOUBLE.unpack(data)[0])
+
+
+def _pack_decimal(number: Decimal) -> bytes:
+    """Encode a decimal as its sign, the exponent of its first digit, and its digits without trailing zeros.
+
+    No arithmetic is used, because the decimal context would round.
+    """
+    if number.is_nan():
+        raise _not_a_number()
+    if number.is_zero() or number.is_infinite():
+        return next(data for data, each in _WITHOUT_DIGITS.items() if each == number)
+    sign, digits, _ = number.as_tuple()
+    magnitude = _pack_int(number.adjusted()) + bytes(digit + 1 for digit in digits).rstrip(b"\1") + b"\0"
+    return _NEGATIVE + magnitude.translate(_INVERTED) if sign else _POSITIVE + magnitude
+
+
+def _unpack_decimal(data: bytes) -> Decimal:
+    if data in _WITHOUT_DIGITS:
+        return _WITHOUT_DIGITS[data]
+    is_negative = data[:1] == _NEGATIVE
+    magnitude = data[1:].translate(_INVERTED) if is_negative else data[1:]
+    start = 1 + abs(magnitude[0] - 128)
+    whole_digits, digits = _unpack_int(magnitude[:start]) + 1, [byte - 1 for byte in magnitude[start:-1]]
+    if len(digits) < whole_digits <= _MAX_WHOLE_DIGITS:
+        digits += [0] * (whole_digits - len(digits))
+    return Decimal((is_negative, digits, whole_digits - len(digits)))
+
+
 def _pack_moment(moment: dt.datetime) -> bytes:
     is_aware = moment.utcoffset() is not None
     return bytes((is_aware,)) + _pack_int((moment - _EPOCHS[is_aware]) // _MICROSECOND)
@@ -218,6 +280,8 @@ _SCALARS: Final[Mapping[type, tuple[bytes, Callable[[Any], bytes], Callable[[byt
     bytes: (b"b", bytes, bytes),
     int: (b"i", _pack_int, _unpack_int),
     bool: (b"i", _pack_int, lambda data: bool(_unpack_int(data))),
+    float: (b"f", _pack_float, _unpack_float),
+    Decimal: (b"n", _pack_decimal, _unpack_decimal),
     UUID: (b"u", lambda id: id.bytes, lambda data: UUID(bytes=data)),
     dt.date: (
         b"d",

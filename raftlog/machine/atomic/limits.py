@@ -14,13 +14,14 @@ ROW_OVERHEAD: Final = 200
 class TableLimitExceeded(MachineError):
     """A key, a row or all changes of a command are too large for a `Table`, so the command has changed nothing.
 
-    With the `part` "disk", the command would grow the tables although the nodes' disks are nearly full.
+    With the `part` "disk", the command would grow the tables although the nodes' disks are nearly full. With "copy",
+    `copy()` or `|` would load too large a table into memory.
 
     The commands of a class with tables need not declare this error. `size` and `limit` are in bytes.
     """
 
     table: str
-    part: Literal["key", "row", "changes", "disk"]
+    part: Literal["key", "row", "changes", "disk", "copy"]
     size: int
     limit: int
 
@@ -29,6 +30,11 @@ class TableLimitExceeded(MachineError):
             subject, remedy = f"a key of {self.table} has", "use a hash of it as the key"
         elif self.part == "row":
             subject, remedy = f"a row of {self.table} has", "spread it over several rows"
+        elif self.part == "copy":
+            subject, remedy = (
+                f"a copy of {self.table} would have",
+                "loop over the table, or over a range of it",
+            )
         elif self.part == "disk":
             subject = f"the nodes' disks are nearly full: {self.table} and any other tables would have"
             remedy = "remove rows, or free some space on the nodes"

@@ -1,10 +1,15 @@
-"""The built-in query with which the console pages through tables.
+"""The built-in query with which the console and `raftlog tables` page through tables.
 
 As a query, a page has the roles, the consistency and the routing of any other read. The query is no method of the
 class, so that it appears in no schema. Values leave the node only as the text that is shown, which hides a `SecretStr`.
 """
 
-from collections.abc import Iterator
+import base64
+import datetime as dt
+import json
+import math
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
 from itertools import cycle
@@ -19,20 +24,39 @@ from raftlog.machine.atomic.transaction import StoredTable
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.values.nodes import children, classes_of, unwrapped
 from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.ordered_sets import in_order
 from raftlog.machine.values.type_tree import type_tree
 
 PAGE_ROWS: Final = 50
+_MAX_PAGE_ROWS: Final = 1000
 _PAGE_BYTES: Final = 1 << 20
 _CELL_LENGTH: Final = 256
 
 
 class PageQuery(msgspec.Struct, frozen=True):
-    """Selects a page. `prefix` and `start` are keys as a person types them, and `cursor` is a `TablePage.next`."""
+    """Selects a page. `prefix`, `start` and `stop` are keys as a person types them. `cursor` is a `TablePage.next`."""
 
     table: str = ""
     prefix: str = ""
     start: str = ""
     cursor: str = ""
+    stop: str = ""
+    limit: int = PAGE_ROWS
+    as_json: bool = False
+    """Whether to return `json_rows` in place of `columns` and `rows`."""
+
+    def encode_call(self) -> bytes:
+        return msgspec.msgpack.encode(("_raftlog_table_page", msgspec.msgpack.encode(self)))
+
+
+class JsonRow(msgspec.Struct, array_like=True):
+    """A whole row, with its key and value as JSON."""
+
+    cursor: str
+    """Selects the page that begins with this row. Cursors sort like keys."""
+    key: str
+    value: str
+    has_fields: bool
 
 
 class TablePage(msgspec.Struct):
@@ -43,6 +67,13 @@ class TablePage(msgspec.Struct):
     next: str = ""
     """The cursor of the following page; empty on the last page."""
     problem: str = ""
+    json_rows: list[JsonRow] | None = None
+    """None unless the query has `as_json`. Release 0.5.0 ignores that field, and `stop` and `limit` too."""
+
+    @classmethod
+    def decode_result(cls, body: bytes) -> "TablePage":
+        """Decode the result of `PageQuery.encode_call`. Raises ValueError."""
+        return msgspec.msgpack.decode(msgspec.msgpack.decode(body, type=bytes), type=cls)
 
 
 _decode_call = msgspec.msgpack.Decoder(tuple[Literal["_raftlog_table_page"], bytes]).decode
@@ -65,7 +96,8 @@ def answer_page_query(machine: Any, body: bytes) -> Result | None:
         except (ValueError, TypeError, RecursionError) as error:
             page.problem = _cell(f"this is no key of {asked.table}: {error}")
         else:
-            _fill(page, table, table.rows.scan(start, stop))
+            rows = _first_rows(page, table, table.rows.scan(start, stop), min(asked.limit, _MAX_PAGE_ROWS))
+            (_fill_json if asked.as_json else _fill_cells)(page, rows)
     return Result(Kind.OK, msgspec.msgpack.encode(msgspec.msgpack.encode(page)))
 
 
@@ -78,6 +110,8 @@ def _key_range(table: StoredTable, key_type: shapes.Type, asked: PageQuery) -> t
             start, stop = keys.pack(prefix), keys.pack(prefix) + b"\0"
     if asked.start:
         start = max(start, keys.pack_bound(_parse_key(key_type, asked.start)))
+    if asked.stop:
+        stop = min(stop, keys.pack_bound(_parse_key(key_type, asked.stop)))
     return max(start, bytes.fromhex(asked.cursor)), stop
 
 
@@ -92,34 +126,92 @@ def _parse_key(node: shapes.Type, typed: Any) -> Any:
     return int(typed) if cls is int and isinstance(typed, str) else msgspec.convert(typed, cls, strict=False)
 
 
-def _as_typed(key: Any) -> Any:
-    """Return a key in the form that `_parse_key` reads."""
+def _as_typed(key: Any, shown: Callable[[Any], Any]) -> Any:
+    """Return a key in the form that `_parse_key` reads. `shown` converts its scalars."""
     if isinstance(key, tuple):
-        return list(map(_as_typed, key))
+        return [_as_typed(part, shown) for part in key]
     if isinstance(key, bytes):
         with suppress(UnicodeDecodeError):
             if (text := key.decode()).isprintable() and not text.startswith("0x"):
                 return text
         return f"0x{key.hex()}"
-    return _cell(key.value if isinstance(key, Enum) else key)
+    if isinstance(key, float) and math.isinf(key):
+        return str(key)  # JSON has no such number
+    return shown(key.value if isinstance(key, Enum) else key)
 
 
-def _fill(page: TablePage, table: StoredTable, stored: Iterator[tuple[bytes, bytes]]) -> None:
-    """Add the first rows, with a column for each field if all values have the same class."""
-    values, size = list[Any](), 0
+def _first_rows(
+    page: TablePage, table: StoredTable, stored: Iterator[tuple[bytes, bytes]], limit: int
+) -> list[tuple[bytes, Any, Any]]:
+    """Return the encoded key, the key and the value of each row that fits into a page, and set the page's `next`."""
+    rows, size = list[tuple[bytes, Any, Any]](), 0
     for packed, data in stored:
-        if len(values) == PAGE_ROWS or size > _PAGE_BYTES:
+        if len(rows) >= limit or size > _PAGE_BYTES:
             page.next = packed.hex()
             break
-        key, size = _as_typed(table.type.keys.unpack(packed)), size + len(data)
-        page.rows.append([msgspec.json.encode(key).decode() if isinstance(key, list) else key])
-        values.append(table.type.values.decode(data))
-    cls = type(values[0]) if len(set(map(type, values))) == 1 else object
+        size += len(packed) + len(data)
+        rows.append((packed, table.type.keys.unpack(packed), table.type.values.decode(data)))
+    return rows
+
+
+def _fill_cells(page: TablePage, rows: list[tuple[bytes, Any, Any]]) -> None:
+    """Add rows as short cells, with a column for each field if all values have the same class."""
+    classes = {type(value) for _, _, value in rows}
+    names = _public_fields(classes.pop()) if len(classes) == 1 else None
+    page.columns = ["Key", *(["Value"] if names is None else names)]
+    for _, key, value in rows:
+        typed = _as_typed(key, _cell)
+        cells = [value] if names is None else [getattr(value, name) for name in names]
+        page.rows.append(
+            [msgspec.json.encode(typed).decode() if isinstance(typed, list) else typed, *map(_cell, cells)]
+        )
+
+
+def _fill_json(page: TablePage, rows: list[tuple[bytes, Any, Any]]) -> None:
+    page.json_rows = []
+    for packed, key, value in rows:
+        names = _public_fields(type(value))
+        data = _as_json(value) if names is None else {name: _as_json(getattr(value, name)) for name in names}
+        # Unlike msgspec, `json` can write a lone surrogate.
+        page.json_rows.append(
+            JsonRow(packed.hex(), json.dumps(_as_typed(key, _as_json)), json.dumps(data), names is not None)
+        )
+
+
+def _public_fields(cls: type) -> list[str] | None:
+    """Return the fields whose names do not begin with an underscore, or None for a class without fields."""
     names = field_names(cls) or getattr(cls, "_fields", ())
-    shown = [name for name in names if not name.startswith("_")]
-    page.columns = ["Key", *(shown if names else ["Value"])]
-    for row, value in zip(page.rows, values, strict=True):
-        row.extend([_cell(getattr(value, name)) for name in shown] if names else [_cell(value)])
+    return [name for name in names if not name.startswith("_")] if names else None
+
+
+def _as_json(value: Any) -> Any:
+    """Convert a value to JSON data that reveals nothing which the value's text hides."""
+    if (names := _public_fields(type(value))) is not None:
+        text, fields = repr(value), {name: getattr(value, name) for name in names}
+        return {name: _as_json(each) for name, each in fields.items() if f"{name}={each!r}" in text} or text
+    match value:
+        case Enum():
+            return _as_json(value.value)
+        case None | int() | str():
+            return value
+        case float() if math.isfinite(value):
+            return value
+        case bytes() | bytearray():
+            with suppress(UnicodeDecodeError):
+                return value.decode()
+            return {"base64": base64.b64encode(value).decode()}
+        case dt.date() | dt.time():
+            return value.isoformat()
+        case list() | tuple() | deque():
+            return list(map(_as_json, value))
+        case set() | frozenset():
+            return list(map(_as_json, in_order(value)))
+        case Mapping() if set(map(type, value)) in (set(), {str}, {int}):
+            return {key: _as_json(item) for key, item in value.items()}
+        case Mapping():
+            return [{"key": _as_json(key), "value": _as_json(item)} for key, item in value.items()]
+        case _:
+            return str(value)
 
 
 def _cell(value: Any) -> Any:

@@ -7,7 +7,7 @@ A count that is too high only keeps a row in memory.
 
 import gc
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from functools import cache
 from typing import Any, Literal
@@ -17,18 +17,20 @@ import msgspec
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 
 
-def find_unreachable(holders: Sequence[Any], *, may_share: bool, is_transitive: bool = False) -> list[bool]:
+def find_unreachable(
+    holders: Sequence[Any], *, may_share: bool, is_transitive: bool = False, ignored_ids: Iterable[int] = ()
+) -> list[bool]:
     """Return for each holder whether nothing else refers to a mutable part of its `value`.
 
     With `may_share`, references from the other holders' values do not count. With `is_transitive`, they count
-    if the referring part is itself reachable.
+    if the referring part is itself reachable. `ignored_ids` has an object's id for each further reference to ignore.
     """
     objects: dict[int, object] = {0: []}  # the first object measures the references of this function itself
     known = {0: 0}
 
     def visit(value: Any, parts: list[int]) -> bool:
         """Count a reference to a value, and return whether anything can be changed through that value."""
-        if (kind := _kind_of(type(value))) == "leaf":  # type: ignore[arg-type]
+        if (kind := kind_of(type(value))) == "leaf":  # type: ignore[arg-type]
             return False
         if (key := id(value)) in known:
             known[key] += may_share
@@ -48,6 +50,8 @@ def find_unreachable(holders: Sequence[Any], *, may_share: bool, is_transitive: 
     parts_by_holder: list[list[int]] = [[] for _ in holders]
     for holder, parts in zip(holders, parts_by_holder, strict=True):
         visit(holder.value, parts)
+    for key in filter(known.__contains__, ignored_ids):
+        known[key] += 1
     counts = dict(zip(objects, map(sys.getrefcount, objects.values()), strict=True))
     held = {key for key, count in counts.items() if count - counts[0] != known[key]}
     if is_transitive:
@@ -57,7 +61,7 @@ def find_unreachable(holders: Sequence[Any], *, may_share: bool, is_transitive: 
 
 
 @cache
-def _kind_of(cls: type) -> Literal["leaf", "frozen", "struct", "mutable"]:
+def kind_of(cls: type) -> Literal["leaf", "frozen", "struct", "mutable"]:
     if issubclass(cls, str | bytes | type | Enum):
         return "leaf"
     if issubclass(cls, tuple | frozenset):

@@ -164,7 +164,11 @@ class Store:
         value = self.decode_attribute(name, data)
         codec = self._codecs[name]
         is_constant = codec.is_constant if self.transaction.is_strict else codec.is_immutable
-        return value if is_constant else values.setdefault(name, value)
+        if is_constant:
+            return value
+        if (savepoints := self.transaction.savepoints) is not None:
+            savepoints.note_attribute(name, value)
+        return values.setdefault(name, value)
 
     def set_attribute(self, name: str, value: Any) -> None:
         if self.transaction is self._standing and as_plain_container(value) is not value:

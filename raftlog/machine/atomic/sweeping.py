@@ -10,10 +10,11 @@ Every few megabytes, a sweep compares the open rows with their stored bytes:
 Only fetching a lost row fails, so a single pass over a table of any size succeeds.
 """
 
+import copy
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import compress, starmap
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
 
@@ -21,7 +22,7 @@ from raftlog.machine.atomic import limits, transaction
 from raftlog.machine.atomic.comparison import compare
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.references import find_unreachable
-from raftlog.machine.atomic.transaction import ABSENT, Mode, OpenTable, Slot, StoredTable, Transaction
+from raftlog.machine.atomic.transaction import ABSENT, Mode, OpenTable, Row, Slot, StoredTable, Transaction
 from raftlog.machine.atomic.unstored import large_attributes
 from raftlog.machine.atomic.value_codec import ValueCodec
 
@@ -30,6 +31,14 @@ _MAX_UNMEASURED: Final = 4
 _BATCH_BYTES: Final = 64 << 10
 _QUERY: Final = Mode.QUERY
 _Slots: TypeAlias = dict[bytes, Slot]
+
+
+class RowState(NamedTuple):
+    """What a transaction knew of a row before an assignment."""
+
+    open: Slot | None
+    held: Slot | None
+    is_lost: bool
 
 
 class SweepingTransaction(Transaction):
@@ -60,13 +69,18 @@ class SweepingTransaction(Transaction):
             slot, stored = opened.slots.get(key), None
         if slot is not None:
             self._note_use(slot, codec)
+            if self.savepoints is not None:
+                self.savepoints.before_use((table, key), slot.value)
             return slot.value
         if (stored := stored or table.rows.get(key)) is None:
             return ABSENT
         if self._lost is not None:
             self._lost.check(table, key)
-        value = opened.held.pop(key).value if key in opened.held else codec.decode(stored)
+        value = opened.held.pop(key).value if (is_held := key in opened.held) else codec.decode(stored)
         opened.slots[key] = slot = Slot(value, stored, False, size := len(stored))
+        if self.savepoints is not None:
+            self.savepoints.note_fetch((table, key), size, is_decoded=not is_held)
+            self.savepoints.before_use((table, key), value)
         self._room -= ROW_OVERHEAD + len(key) + size
         if self.mode is not _QUERY:
             self._unmeasured[slot] = codec
@@ -78,9 +92,39 @@ class SweepingTransaction(Transaction):
                 opened.held = _compare(table, opened.held)[0]
         Transaction.store_rows(self, total, limit)
 
+    def rows_in_memory(self) -> Iterator[Row]:
+        return ((table, key) for table, each in self._tables.items() for key in (*each.slots, *each.held))
+
+    def slot_of(self, table: StoredTable, key: bytes) -> Slot | None:
+        """Return an open or held row, without using it."""
+        opened = self._tables[table]
+        return opened.slots.get(key) or opened.held.get(key)
+
+    def row_state(self, table: StoredTable, key: bytes) -> RowState:
+        opened, is_lost = self._tables[table], self._lost is not None and self._lost.has(table, key)
+        return RowState(copy.copy(opened.slots.get(key)), opened.held.get(key), is_lost)
+
+    def undo_assignments(self, table: StoredTable, key: bytes, before: RowState) -> None:
+        """Return an assigned row to an earlier `row_state`. Never sweeps, so no limit can interrupt a rollback."""
+        opened = self._tables[table]
+        if (slot := opened.slots.pop(key, None)) is None:  # a local failure has interrupted the assignment
+            return
+        self._unmeasured.pop(slot, None)
+        if before.open is not None:
+            opened.slots[key] = before.open
+        if before.held is not None:
+            self._hold(opened, {key: before.held})
+        if before.is_lost and self._lost is not None:
+            self._lost.add(table, key)
+        exists = slot.stored is not None if before.open is None else before.open.value is not ABSENT
+        if exists != (existed := slot.value is not ABSENT):
+            self._note_existence(table, key, slot, existed)
+
     def _slot_to_assign(self, table: StoredTable, opened: OpenTable, key: bytes) -> Slot:
         if len(self._unmeasured) >= _MAX_UNMEASURED or (self._room < 0 and key not in opened.slots):
             self._make_room()
+        if self.savepoints is not None:
+            self.savepoints.before_assignment((table, key))
         if (slot := opened.slots.get(key)) is None:
             slot = self._add_slot(table, opened, key)
             if self._lost is not None:
@@ -123,12 +167,23 @@ class SweepingTransaction(Transaction):
                 altered[table] = {key: slot for key, slot in changed.items() if self._is_altered(table, slot)}
             size += _size({key: slot for key, slot in opened.slots.items() if not slot.stored})
             self._check_size(table, size)
+        if self.savepoints is not None:
+            self._limit_old_values(self.savepoints.fetched)
         size += self._limit_altered(altered)
         if self.mode is Mode.BULK or self.mode is _QUERY:
             self._limit_held()
         if self.mode is _QUERY:  # no other replica has to agree
             size += sum(_size(opened.held) for opened in self._tables.values()) // 4
         self._plan_sweep(size)
+
+    def _limit_old_values(self, fetched: dict[Row, int]) -> None:
+        """Apply the limit for changes to what the changed rows were before, which savepoints keep in memory."""
+        size = 0
+        for table, key in list(fetched):
+            if (slot := self._tables[table].slots.get(key)) is None:
+                del fetched[table, key]
+            elif not slot.stored:
+                self._check_size(table, size := size + fetched[table, key])
 
     def _forget_unchanged(self, table: StoredTable, rows: _Slots) -> _Slots:
         """Forget or hold the rows that equal their stored bytes in every way. Return the others, which are open."""

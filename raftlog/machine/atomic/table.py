@@ -1,14 +1,25 @@
 """`Table`: a typed, ordered mapping on disk."""
 
-from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from collections.abc import (
+    Callable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    ValuesView,
+)
 from functools import cached_property, partial
 from itertools import islice
 from typing import Any, Generic, Self, TypeVar, get_args, overload
 
+from raftlog.core.versions import COPIES_TABLES
+from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.key_codec import END, FIRST
-from raftlog.machine.atomic.limits import MAX_KEY_BYTES, TableLimitExceeded
+from raftlog.machine.atomic.limits import MAX_KEY_BYTES, ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.store import Store
-from raftlog.machine.atomic.transaction import ABSENT, StoredTable, TableType, scan
+from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, scan
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -22,10 +33,11 @@ class Table(Generic[K, V], MutableMapping[K, V]):
     Annotate a table in the body of a `Machine`, and use it like a dict. It starts empty. A class with a table is
     atomic: a command that raises changes nothing (`raftlog docs tables`).
 
-    - Keys are `str`, `bytes`, `int`, `bool`, `UUID`, `date`, `datetime`, enums, or tuples of these. Values may have
-      every type that an attribute may have.
+    - Keys are `str`, `bytes`, `int`, `float`, `Decimal`, `bool`, `UUID`, `date`, `datetime`, enums, or tuples of
+      these. Values may have every type that an attribute may have.
     - You may change a value in place. Within a call, a key has one object. Afterwards that object is a mere copy.
     - You may change a table during a loop, which visits the keys that existed at its start and still exist.
+    - `copy()` and `|` return a dict in memory, for a table of up to 64 MiB.
     - A key may have 4 KiB, a row 16 MiB, and the changes of a command 64 MiB (`TableLimitExceeded`).
 
     Example:
@@ -112,6 +124,24 @@ class Table(Generic[K, V], MutableMapping[K, V]):
     def __reversed__(self) -> Iterator[K]:
         return self._keys(reverse=True)
 
+    def __eq__(self, other: object) -> bool:
+        # `Mapping` would load all rows, even for `table == {}`.
+        if isinstance(other, Mapping) and self._can_copy() and len(self) != len(other):
+            return False
+        return super().__eq__(other)
+
+    __hash__ = None  # type: ignore[assignment]
+
+    def __or__(self, other: "dict[K, V] | Table[K, V]") -> dict[K, V]:
+        if not self._can_merge(other):
+            return NotImplemented
+        return self._as_dict() | (other.copy() if isinstance(other, Table) else dict(other))
+
+    def __ror__(self, other: dict[K, V]) -> dict[K, V]:
+        if not self._can_merge(other):
+            return NotImplemented
+        return other | self._as_dict()
+
     def __ior__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]]) -> Self:
         self.update(rows)
         return self
@@ -167,6 +197,22 @@ class Table(Generic[K, V], MutableMapping[K, V]):
             for key, stored in self._scan(low, high, reverse=reverse)
         )
 
+    @property
+    def copy(self) -> Callable[[], dict[K, V]]:
+        """`copy()` returns the rows as a dict. As with `dict.copy`, the values are the table's own objects.
+
+        The call raises `TableLimitExceeded` if the table has more than 64 MiB.
+
+        Example:
+            batch = self.pending.copy()
+            self.pending.clear()
+        """
+        if not self._can_copy():  # a property, so that even `hasattr` replays as it ran
+            raise AttributeError(
+                f"Table.copy needs feature level {COPIES_TABLES}: upgrade all members, or write dict(table)"
+            )
+        return self._as_dict
+
     def keys(self) -> "_Keys[K]":
         return _Keys(self)
 
@@ -187,6 +233,25 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         store, table = self._parts
         for key, _ in self._scan(FIRST, END, reverse=False):
             store.transaction.set(table, key, ABSENT)
+
+    def _can_copy(self) -> bool:
+        """Return False where an earlier release may run the same call, or has run it."""
+        if self._initial is not None:
+            return True
+        store = self._parts[0]
+        return store.level >= COPIES_TABLES or store.transaction.mode is Mode.QUERY
+
+    def _can_merge(self, other: object) -> bool:
+        """Like a dict, leave `|` with another kind of mapping to that mapping."""
+        return isinstance(other, dict | Table) and self._can_copy()
+
+    def _as_dict(self) -> dict[K, V]:
+        if self._initial is not None and not hasattr(self, "__orig_class__"):
+            return self._initial.copy()
+        table = self._parts[1]
+        if (size := table.rows.size + ROW_OVERHEAD * table.rows.count) > limits.MAX_CHANGED_BYTES:
+            raise TableLimitExceeded(table.type.place, "copy", size, limits.MAX_CHANGED_BYTES)
+        return dict(self.range())
 
     def _replace(self, rows: object) -> "Table[K, V]":
         """Replace all rows, for an assignment to the attribute, and return the attribute's new object.
@@ -215,6 +280,8 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         if store.is_in_call() and not isinstance(rows, Table):
             store.transaction.checks += (partial(_check_unchanged, table.type.place, rows, dict(rows)),)
         successor._initial, successor._parts = None, vars(self).pop("_parts")
+        if (savepoints := store.transaction.savepoints) is not None:
+            savepoints.on_rollback(lambda: vars(self).update(_parts=vars(successor).pop("_parts")))
         return successor
 
     def _keys(self, *, reverse: bool) -> Iterator[K]:

@@ -6,7 +6,7 @@ call that raises simply drops its transaction.
 
 from collections.abc import Callable, Iterator
 from enum import Enum, auto
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, Protocol, TypeAlias
 
 import msgspec
 import xxhash
@@ -66,6 +66,9 @@ class StoredTable(msgspec.Struct, eq=False):
     loops: set[_Loop] = msgspec.field(default_factory=set)
 
 
+Row: TypeAlias = tuple[StoredTable, bytes]
+
+
 class Slot(msgspec.Struct, eq=False):
     """A row within a call."""
 
@@ -96,10 +99,31 @@ class OpenTable(msgspec.Struct):
     """For a loop's origin and direction, the key up to which all stored rows are removed. Keeps draining linear."""
 
 
+class UndoLog(Protocol):
+    """What a transaction reports to its savepoints."""
+
+    fetched: dict[Row, int]
+    """The stored bytes of the rows that were opened since the outermost open block began."""
+
+    def note_attribute(self, name: str, value: Any) -> None:
+        """Note that the call has decoded an attribute."""
+
+    def note_fetch(self, row: Row, size: int, *, is_decoded: bool) -> None:
+        """Note that the call has opened a stored row. A row that was decoded has new objects."""
+
+    def before_use(self, row: Row, value: Any) -> None:
+        """Prepare for the call's code to get the value of a row."""
+
+    def before_assignment(self, row: Row) -> None: ...
+
+    def on_rollback(self, undo: Callable[[], object]) -> None:
+        """Call `undo` if a block that is open now rolls back. Later functions are called first."""
+
+
 class Transaction:
     """The decoded rows and attributes of one command or query. A subclass decides when to forget rows."""
 
-    __slots__ = ("_max_held", "_room", "_tables", "attributes", "checks", "mode", "predecessor")
+    __slots__ = ("_max_held", "_room", "_tables", "attributes", "checks", "mode", "predecessor", "savepoints")
     is_strict: ClassVar[bool]
     """Whether the rules of the feature level `STORES_WHOLE_ROWS` apply."""
 
@@ -110,6 +134,8 @@ class Transaction:
         """Functions that may raise TypeError before anything is stored."""
         self.predecessor: Transaction | None = None
         """The transaction on the old state of a migration, whose rows may share objects with the new rows."""
+        self.savepoints: UndoLog | None = None
+        """None until the call's first savepoint."""
         self._tables: dict[StoredTable, OpenTable] = {}
         self._max_held = 0
         self._room = SWEEP_BYTES
@@ -140,8 +166,12 @@ class Transaction:
         existed, exists = slot.value is not ABSENT, value is not ABSENT
         # The old bytes are not needed, and a command may remove more of them than would fit into memory.
         slot.value, slot.stored, slot.is_assigned = value, slot.stored and b"", True
-        if exists == existed:
-            return
+        if exists != existed:
+            self._note_existence(table, key, slot, existed)
+
+    def _note_existence(self, table: StoredTable, key: bytes, slot: Slot, existed: bool) -> None:
+        """Update the count and the loops of a table for a key that has just been added or removed."""
+        opened, exists = self._tables[table], not existed
         opened.growth += exists - existed
         if slot.stored is None and opened.added is not None:
             (opened.added.add if exists else opened.added.remove)(key)

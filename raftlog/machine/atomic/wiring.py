@@ -11,6 +11,7 @@ from typing import Any, Final
 from raftlog.machine import inheritance
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.atomic.paging import answer_page_query
+from raftlog.machine.atomic.savepoints import Savepoint
 from raftlog.machine.atomic.state import AtomicState
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.table import Table
@@ -60,7 +61,7 @@ def make_atomic(
         if inspect.isfunction(hook := getattr(cls, name, None)) and hook is not getattr(root, name, None):
             _wrap(cls, name, lambda hook: _as_call(hook, Mode.COMMAND))
     cls.migrate_in_transaction, cls.__reduce__ = _migrate_in_transaction, _reduce
-    cls._detached_copy = _detached_copy
+    cls._detached_copy, cls._raftlog_savepoint = _detached_copy, _savepoint
     if not hasattr(cls, "reach_feature_level"):
         cls.reach_feature_level = _reach_feature_level
     if state.tables:
@@ -146,6 +147,7 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
 
     def atomic_apply(self: Any, command: bytes, context: Context) -> Result:
         store: Store = self._raftlog_store
+        outer, context._atomic_machine = context._atomic_machine, self
         try:
             if store.transaction.mode is _COMMAND:  # a subclass has overridden `apply`
                 return apply(self, command, context)
@@ -160,6 +162,8 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
             context.begin_again()
             mark_rolled_back(error)
             raise
+        finally:
+            context._atomic_machine = outer
 
     return atomic_apply
 
@@ -185,21 +189,36 @@ def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
 
     @wraps(function)
     def call(self: Any, /, *args: Any, **kwargs: Any) -> Any:
-        if (store := store_of(self)) is None or store.is_in_call():
+        if (store := store_of(self)) is None:
             return function(self, *args, **kwargs)
-        # Several sessions may end in one command, and a unit test may reuse its context.
-        rollbacks = [each._savepoint() for each in (*args, *kwargs.values()) if isinstance(each, Context)]
+        contexts = [
+            (each, each._atomic_machine) for each in (*args, *kwargs.values()) if isinstance(each, Context)
+        ]
+        for context, _ in contexts:
+            context._atomic_machine = self
+        rollbacks = []
         try:
+            if store.is_in_call():
+                return function(self, *args, **kwargs)
+            # Several sessions may end in one command, and a unit test may reuse its context.
+            rollbacks = [context._savepoint() for context, _ in contexts]
             return store.run(self, mode, lambda: function(self, *args, **kwargs))
         except BaseException:
             for roll_back in rollbacks:
                 roll_back()
             raise
+        finally:
+            for context, outer in contexts:
+                context._atomic_machine = outer
 
     for name in ("cache_clear", "cache_info"):
         with suppress(AttributeError):
             setattr(call, name, getattr(function, name))
     return call
+
+
+def _savepoint(self: Any, context: Context) -> Savepoint:
+    return Savepoint(self, context)
 
 
 def _migrate_in_transaction(self: Any, migrate: Callable[[], None]) -> None:

@@ -54,6 +54,7 @@ kv export           4      class  class  class  class  1      2      4      2   
 timers list         4      0      0      0      0      1      2      4      2      1      early  4      4      4
 timers resume       ok     ok     ok     ok     ok     ok     ok     ok     ok     ok     early  ok     ok     ok
 call                ok     ok     ok     ok     ok     ok     ok     ok     ok     ok     early  ok     ok     ok
+tables              class  class  class  class  class  class  class  class  class  class  early  class  class  class
 kv get              ok     class  class  class  class  ok     ok     ok     ok     ok     early  ok     part   ok
 kv ttl              ok     class  class  class  class  ok     ok     ok     ok     ok     early  ok     part   ok
 kv history          ok     class  class  class  class  ok     ok     ok     ok     ok     early  ok     part   ok
@@ -122,6 +123,7 @@ ONLINE = {
     "timers list": "--machine {name}",
     "timers resume": "--machine {name}",
     "call": "--machine {name}",
+    "tables": "--machine {name}",
     "kv get": "{key} --machine {name}",
     "kv ttl": "{key} --machine {name}",
     "kv history": "{key} --machine {name}",

@@ -3,13 +3,16 @@
 import datetime as dt
 import enum
 import itertools
-from decimal import Decimal
+import math
+import random
+import struct
+from decimal import Decimal, localcontext
 from typing import NamedTuple
 from uuid import UUID
 
 import pytest
 
-from raftlog import Table
+from raftlog import Machine, Table, check_machine, command, query
 from raftlog.machine.atomic.key_codec import key_codec
 from raftlog.machine.values.type_tree import UnsupportedType, type_tree
 
@@ -73,9 +76,7 @@ def test_prefixes_and_partial_bounds(kind):
         assert list(dict(table.range(part))) == [key for key in keys if key >= part]
 
 
-@pytest.mark.parametrize(
-    "kind", [float, Decimal, int | str, str | None, tuple[str, float], frozenset[int]], ids=str
-)
+@pytest.mark.parametrize("kind", [int | str, str | None, tuple[str, float | None], frozenset[int]], ids=str)
 def test_other_keys_are_rejected(kind):
     with pytest.raises(UnsupportedType, match="cannot sort"):
         key_codec(type_tree(kind))
@@ -100,3 +101,92 @@ def test_a_range_does_not_compare_naive_and_aware_datetimes(stored, other):
         assert list(table.range(key)) == [(key, 1)]
         with pytest.raises(TypeError, match="time zone"):
             table.range(bound)
+
+
+def random_float(rng):
+    number = struct.unpack(">d", rng.randbytes(8))[0]
+    edges = 0.0, -0.0, math.inf, -math.inf, 5e-324, -5e-324, rng.randrange(-8, 8) / 4
+    return rng.choice(edges) if math.isnan(number) or rng.random() < 0.3 else number
+
+
+def random_decimal(rng):
+    digits = "".join(rng.choices("0019", k=rng.choice((1, 2, 3, 40))))
+    exponent = rng.choice((0, 1, 27, 255, 10**15)) * rng.choice((1, -1)) + rng.randrange(-2, 3)
+    return Decimal(rng.choice("+-") + ("inf" if rng.random() < 0.02 else f"{digits}e{exponent}"))
+
+
+@pytest.mark.parametrize(
+    "kind, generate",
+    [
+        (float, random_float),
+        (Decimal, random_decimal),
+        (tuple[Decimal, float], lambda rng: (random_decimal(rng), random_float(rng))),
+    ],
+)
+def test_numbers_have_the_order_and_the_equality_of_a_sorted_dict(kind, generate):
+    rng = random.Random(1)
+    rows = [(generate(rng), number) for number in range(600)]
+    model, table = dict(rows), Table[kind, int]()
+    assert len(model) < len(rows)
+    with localcontext(prec=2):  # must not round a key
+        table.update(rows)
+        assert list(table.items()) == sorted(model.items())
+    for start, stop in ((generate(rng), generate(rng)) for _ in range(10)):
+        assert list(dict(table.range(start, stop))) == sorted(key for key in model if start <= key < stop)
+
+
+def test_a_number_comes_back_in_its_shortest_form():
+    table = Table[Decimal, int](dict.fromkeys(map(Decimal, ("-0.00", "19.90", "1E+2", "1.0e40")), 0))
+    assert list(map(str, table)) == ["0", "19.9", "100", "1E+40"]
+    assert repr(list(Table[float, int]({-0.0: 0, 2: 0}))) == "[0.0, 2.0]"
+
+
+@pytest.mark.parametrize("kind", [float, Decimal])
+def test_a_lookup_of_another_kind_of_number_finds_what_a_dict_finds(kind):
+    table = Table[kind, int](model := {kind(text): 1 for text in ("1", "0.5", "0.1", "inf", 2**53)})
+    for key in (1, True, 0.5, Decimal("0.50"), 0.1, Decimal("0.1"), math.inf, 2**53 + 1, 10**400, "1", None):
+        assert table.get(key) == model.get(key), key
+
+
+@pytest.mark.parametrize("kind", [float, Decimal])
+def test_nan_is_no_key(kind):
+    table, nan = Table[tuple[str, kind], int](), kind("nan")
+    assert ("a", nan) not in table
+    with pytest.raises(TypeError, match="NaN cannot be a key"):
+        table["a", nan] = 1
+    with pytest.raises(TypeError, match="NaN cannot be a key"):
+        table.range(("a", nan))
+
+
+class Book(Machine):
+    bids: Table[Decimal, int]
+    scores: Table[float, str]
+
+    @command
+    def bid(self, price: Decimal, score: float) -> None:
+        if price.is_finite() and math.isfinite(score):
+            self.bids[price] = self.bids.get(price, 0) + 1
+            self.scores[score] = str(price)
+
+    @query
+    def read(self) -> tuple[dict[Decimal, int], dict[float, str]]:
+        return self.bids.copy(), self.scores.copy()
+
+
+def test_numbers_move_between_tables_and_dicts():
+    class InMemory(Machine):
+        bids: dict[Decimal, int]
+        scores: dict[float, str]
+
+        def __init__(self) -> None:
+            self.bids, self.scores = {}, {}
+
+    (book := Book()).bid(Decimal("-1.50"), 0.1)
+    (plain := InMemory()).restore(book.write(book.capture()), 1)
+    (again := Book()).restore(plain.write(plain.capture()), 1)
+    assert again.read() == (plain.bids, plain.scores) == ({Decimal("-1.5"): 1}, {0.1: "-1.50"})
+
+
+@pytest.mark.medium
+def test_generated_calls_agree_on_number_keys():
+    check_machine(Book, another_process=False)  # which would lack the small buffers

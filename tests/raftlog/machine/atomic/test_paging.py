@@ -1,6 +1,10 @@
 """The built-in query for pages of rows."""
 
 import datetime as dt
+import json
+import math
+from dataclasses import dataclass, field
+from decimal import Decimal
 from enum import Enum
 from typing import NamedTuple
 from unittest.mock import patch
@@ -8,6 +12,7 @@ from uuid import UUID
 
 import msgspec
 import pytest
+from pydantic import SecretStr
 
 from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import Machine, Table
@@ -49,6 +54,9 @@ def page(machine, **asked):
         (str, ["1", "[", "é"]),
         (bytes, [b"\0", b"0x", b"a", b"\xff"]),
         (int, [-1, 0, 2**70 + 1]),
+        (float, [-math.inf, -0.1, 0.0, 1e300, math.inf]),
+        (Decimal, [Decimal("-Infinity"), Decimal("0.1"), Decimal("0.11"), Decimal("1e40")]),
+        (tuple[Decimal, float], [(Decimal("0.1"), 0.1), (Decimal("0.1"), math.inf)]),
         (bool, [False, True]),
         (Size, list(Size)),
         (UUID, [UUID(int=1), UUID(int=2)]),
@@ -80,3 +88,36 @@ def test_a_page_reads_only_its_own_rows_and_never_shows_damage():
     assert 0 < read.call_count < 20
     damage_records(machine._raftlog_store, "flip")
     assert ask(machine).kind is Kind.FAILED
+
+
+@dataclass
+class Card:
+    holder: str
+    pin: SecretStr
+    number: str = field(repr=False)
+
+
+@dataclass
+class Account:
+    cards: dict[tuple[int, int], Card]
+    notes: list[bytes]
+    limit: float
+    _token: str
+
+
+def test_json_has_whole_values_but_nothing_that_the_console_hides():
+    class Accounts(Machine):
+        rows: Table[float, Account]
+
+    card = Card("é" * 300, SecretStr("hunter2"), "hunter2")
+    (machine := Accounts()).rows = dict.fromkeys(
+        (1, 2, 3), Account({(1, 2): card}, [b"a", b"\xff"], math.inf, "hunter2")
+    )
+    first = page(machine, as_json=True, limit=1, stop="3")
+    [row] = page(machine, as_json=True, cursor=first.next, stop="3").json_rows
+    assert (len(first.json_rows), row.key, row.cursor) == (1, "2.0", first.next)
+    assert json.loads(row.value) == {
+        "cards": [{"key": [1, 2], "value": {"holder": card.holder, "pin": "**********"}}],
+        "notes": ["a", {"base64": "/w=="}],
+        "limit": "inf",
+    }

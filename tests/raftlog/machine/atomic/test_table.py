@@ -4,12 +4,13 @@ import copy
 import itertools
 import random
 import weakref
-from collections import Counter
+from collections import ChainMap, Counter
 from dataclasses import dataclass, field
 
 import pytest
 
 from raftlog import Context, Machine, Table, TableLimitExceeded, command, query
+from raftlog.core.versions import COPIES_TABLES
 from raftlog.machine.atomic import limits
 from raftlog.machine.calls import decode_result, encode_call
 
@@ -172,3 +173,62 @@ def test_an_assignment_that_would_differ_from_a_dicts_fails(way):
         machine.assign(way)
     assert machine.pending == {1: 1}
     assert machine.assign("table") == list(machine.pending) == [2]
+
+
+MERGES = {
+    "copy": lambda rows: rows.copy(),
+    "or": lambda rows: rows | {1: Order(5), 9: Order(9)},
+    "reflected": lambda rows: {1: Order(5), 9: Order(9)} | rows,
+    "itself": lambda rows: rows | rows,
+}
+
+
+class Merger(Shop):
+    @command
+    def merge(self, way: str) -> dict[int, Order]:
+        merged = MERGES[way](self.orders)
+        merged.pop(2).cents += 1
+        return merged
+
+    @command
+    def extend(self) -> None:
+        self.orders |= {3: Order(3)}
+        self.orders = self.orders | {4: Order(4)}
+
+
+def merger():
+    (shop := Merger()).orders = {1: Order(1), 2: Order(2)}
+    return shop
+
+
+@pytest.mark.parametrize("way", MERGES)
+def test_a_copy_is_a_shallow_dict(way):
+    shop, model = merger(), {1: Order(1), 2: Order(2)}
+    (expected := MERGES[way](model)).pop(2).cents += 1
+    assert list(shop.merge(way).items()) == list(expected.items())
+    assert shop.orders == model
+    assert MERGES[way](Table(model)) == MERGES[way](Table[int, Order](model)) == MERGES[way](model)
+
+
+def test_merged_rows_can_be_assigned():
+    (shop := merger()).extend()
+    assert shop.orders == {id: Order(id) for id in (1, 2, 3, 4)}
+    assert isinstance(shop.orders | ChainMap(), ChainMap)
+    with pytest.raises(TypeError, match="unsupported operand"):
+        shop.orders | [(5, Order(5))]
+
+
+@pytest.mark.parametrize("way", MERGES)
+def test_a_copy_has_a_limit_and_needs_its_feature_level(way, monkeypatch):
+    shop = merger()
+    with pytest.raises(AttributeError if way == "copy" else TypeError):
+        shop.apply(encode_call(Merger.merge, way), Context(level=COPIES_TABLES - 1))
+    monkeypatch.setattr(limits, "MAX_CHANGED_BYTES", 400)
+    with pytest.raises(TableLimitExceeded, match=r"a copy of Merger\.orders .* loop over"):
+        decode_result(Merger.merge, shop.apply(encode_call(Merger.merge, way), Context()))
+
+
+def test_a_comparison_with_another_length_decodes_no_row(monkeypatch):
+    shop = copy.deepcopy(merger())
+    monkeypatch.setattr(Merger._state.tables["orders"].values, "decode", None)
+    assert shop.orders != {}

@@ -187,7 +187,7 @@ def test_a_dataclass_may_be_atomic():
     [
         (KeyValue, Table[str, int], "saves its own state"),
         (Machine, Table, "needs the types"),
-        (Machine, Table[float, int], "cannot sort"),
+        (Machine, Table[str | None, int], "cannot sort"),
         (Machine, Table[str, object], "no concrete type"),
         (Machine, Table[str, Table[str, int]], "whole attribute"),
         (Machine, dict[str, Table[str, int]], "whole attribute"),
