@@ -27,8 +27,8 @@ _COMMANDS_BY_TASK = {
     "Develop": {
         "cluster": "Run a cluster on this host; --reload deploys on save.",
         "call": "Call any method of a state machine, or list the methods.",
-        "tables": "List the tables of a state machine, or the rows of a table.",
         "status": "Show every node: role, term, indexes, lag.",
+        "tables": "List the tables of a state machine, or the rows of a table.",
         "kill": "Kill the leader, or another node, of a local cluster.",
         "restart": "Restart the nodes of a local cluster one at a time.",
         "fault": "Start and heal faults in a local cluster.",

@@ -188,5 +188,6 @@ def test_numbers_move_between_tables_and_dicts():
 
 
 @pytest.mark.medium
-def test_generated_calls_agree_on_number_keys():
-    check_machine(Book, another_process=False)  # which would lack the small buffers
+def test_generated_calls_agree_on_number_keys(monkeypatch):
+    monkeypatch.undo()  # the check's other process has the usual buffers
+    check_machine(Book)

@@ -46,10 +46,11 @@ class Program:
     def __init__(self, seed, state, context):
         self.rng, self.state, self.context = random.Random(seed), state, context
         self.seen, self.held = [], []
+        self.key_count = self.rng.choice((2, 5, 40))
 
     def run(self, depth=0):
         for _ in range(self.rng.randrange(8 if depth else 30)):
-            self.step(self.rng.randrange(15), self.rng.randrange(40), depth)
+            self.step(self.rng.randrange(15), self.rng.randrange(self.key_count), depth)
             self.seen.append(len(self.state.orders))
 
     def step(self, choice, key, depth):
@@ -67,7 +68,9 @@ class Program:
         elif choice == 6 and self.held:
             rng.choice(self.held).append(key)
         elif choice == 7 and key in state.orders:
-            state.orders[rng.randrange(40)] = state.orders[key] if key % 2 else state.orders.pop(key)
+            state.orders[rng.randrange(self.key_count)] = (
+                state.orders[key] if key % 2 else state.orders.pop(key)
+            )
         elif choice == 8 and key in state.orders:
             self.held.append(state.orders[key].items)
             state.orders[key].items = state.log if key % 4 == 0 else []
@@ -192,7 +195,7 @@ def filled(count):
 def test_random_blocks_match_deep_copies(seed, min_exposed, monkeypatch):
     monkeypatch.setattr(savepoints, "MIN_EXPOSED", min_exposed)
     shop, rng = filled(30), random.Random(seed)
-    for number in rng.sample(range(1 << 32), 15):
+    for number in rng.sample(range(1 << 32), 25):
         orders = {id: copy.deepcopy(order) for id, order in shop.orders.items()}
         model = SimpleNamespace(orders=orders, log=shop.log.copy(), total=shop.total, effects=[])
         (expected := OnModel(number, model)).run()
@@ -224,6 +227,50 @@ def test_objects_from_before_and_within_a_block_stay_part_of_the_state():
 
     in_command(shop, work)
     assert (shop.orders, shop.log) == ({0: Order(0, [0]), 1: Order(1, [1, 9]), 2: Order(2, [2, 9])}, [9])
+
+
+def touch_others(shop):
+    """Use enough rows for the transaction to seal those that the test does not refer to."""
+    for id in range(10, 100):
+        shop.orders[id].cents += 0
+
+
+def test_an_object_that_has_moved_between_rows_returns_to_its_oldest_contents():
+    shop = filled(100)
+
+    def work(context):
+        with context.savepoint():
+            pass
+        shop.orders[2].items = shop.orders[1].items
+        touch_others(shop)
+        with suppress(Undo), context.savepoint():
+            shop.orders[1].items.append(7)
+            shop.orders[2].items.append(8)
+            shop.orders[3].items.append(7)
+            with context.savepoint():
+                shop.orders[4] = shop.orders[3]
+            with context.savepoint():
+                shop.orders[4] = Order(0)
+            raise Undo
+
+    in_command(shop, work)
+    assert [shop.orders[id].items for id in (1, 2, 3, 4)] == [[1], [1], [3], [4]]
+
+
+def test_a_part_that_a_rollback_returns_to_a_sealed_row_is_covered_by_the_next_block():
+    shop = filled(100)
+
+    def work(context):
+        with suppress(Undo), context.savepoint():
+            items, shop.orders[1].items = shop.orders[1].items, []
+            touch_others(shop)
+            raise Undo
+        with suppress(Undo), context.savepoint():
+            items.append(7)
+            raise Undo
+
+    in_command(shop, work)
+    assert shop.orders[1].items == [1]
 
 
 class Model(BaseModel):
