@@ -31,6 +31,7 @@ class ShelfPrograms(FeatureWorkload):
         self._keys = journal_keys(plan)[:4]
         self._models = {key: ShelfModel(key) for key in self._keys}
         self._unknown: dict[str, Program] = {}
+        self._has_crashed = False
 
     async def run_client(self, caller: Caller, until: float) -> None:
         world = caller.world
@@ -67,6 +68,8 @@ class ShelfPrograms(FeatureWorkload):
 
     async def _run(self, caller: Caller, key: str) -> None:
         program = self._unknown.get(key) or self._models[key].generate(caller.random, _MAX_STEPS)
+        if not self._has_crashed:  # a short run might otherwise have only declared errors
+            program, self._has_crashed = program._replace(ending="crashes"), True
         try:
             outcome = outcome_of(await caller.call(TableJournals.run, *program))
         except (MachineError, MachineFault) as error:
