@@ -81,6 +81,7 @@ class Notice(StrEnum):
     ADDRESS_DIFFERS = auto()
     CERTIFICATE_EXPIRING = auto()
     CONNECTION_LIMIT = auto()
+    DISK_FILLS_UP = auto()
     FAILPOINTS_ARMED = auto()
     FRONT_END = auto()
     INTERNAL_ERRORS = auto()

@@ -6,6 +6,7 @@ from typing import Protocol
 
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
+from raftlog.machine.saving.scratch_space import overflow_bytes
 from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.context import NodeContext
 from raftlog.node.log_writer import FULL_RETRY
@@ -13,11 +14,14 @@ from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.storage import DiskError, NoMoreFiles
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.util.log_events import LogEvent
+from raftlog.util.units import format_size
 
 FULL_HANG_TIMEOUTS = 10
 """Election timeouts after which an operation on a full disk hangs. Allocations and removals take longer than writes."""
 HUNG_TIMEOUT: Micros = 20_000_000
 """How long a write must hang before the callers that wait for a snapshot are sent to another node."""
+FULL_OVERFLOW_BYTES = 16 << 20
+"""The bytes of tables that wait in memory at which the disk counts as full. Below that, rows can still be removed."""
 _PROBE_INTERVAL: Micros = 10_000_000
 """How often the disk is probed while a caller waits for a snapshot."""
 
@@ -35,6 +39,7 @@ class DiskMonitor:
     The disk can be in any combination of these states:
     - *full*: there is no space for the next log segment. Commands are rejected, and the rest of the current segment
       is reserved for in-flight entries, votes and memberships. Meanwhile the node tries to free space.
+      The cores also take the disk for full while much of the tables has overflowed into memory.
     - *slow*: a write took an election timeout or longer, and no write has been fast since.
     - *hanging*: a write has been in flight for an election timeout, so nothing new can be applied here. Waiting for
       space does not count, but a single disk operation that lasts `FULL_HANG_TIMEOUTS` does.
@@ -65,23 +70,27 @@ class DiskMonitor:
         if wal.full and not self._searching:
             self._searching, self._search_step_at = True, now
             self._context.start_background(self._find_space())
-        if wal.full is not self._full:
-            self._full = wal.full
-            text = f"{self._full_message}: {wal.allocation_error}" if wal.full else "its disk has space again"
-            self._on_event(text, {"kind": LogEvent.DISK_FULL} if wal.full else {})
+        if (room is not None) is not self._full:
+            self._full = room is not None
+            text = self._why_full if self._full else "its disk has space again"
+            self._on_event(text, {"kind": LogEvent.DISK_FULL} if self._full else {})
         if (slow := self.slow) is not self._slow:
             self._slow = slow
             self._on_event(self._slow_message() if slow else "its disk is back to normal speed", {})
 
     def _room(self) -> int | None:
         wal, writer = self._context.wal, self._context.writer
+        if overflow_bytes(self._context.scratch) >= FULL_OVERFLOW_BYTES:
+            return 0
         return max(0, wal.room - writer.unwritten_bytes) if wal.full else None
 
     @property
-    def _full_message(self) -> str:
-        """The message that says why the log cannot start another segment."""
-        out_of_files = isinstance(self._context.wal.allocation_error, NoMoreFiles)
-        return "it can open no more files" if out_of_files else "its disk is full"
+    def _why_full(self) -> str:
+        """The message that says why the node takes no more commands."""
+        if (error := self._context.wal.allocation_error) is None:
+            size = format_size(overflow_bytes(self._context.scratch))
+            return f"its disk is full: {size} of its tables wait in memory: free some space; nothing is lost"
+        return f"{'it can open no more files' if isinstance(error, NoMoreFiles) else 'its disk is full'}: {error}"
 
     def _slow_message(self, *, hangs: bool = False) -> str:
         """Return the message that says why writes are slow."""
@@ -126,11 +135,11 @@ class DiskMonitor:
         )
 
     def conditions(self) -> Iterator[Condition]:
-        wal, hangs = self._context.wal, self.hangs
-        if wal.full:
+        hangs = self.hangs
+        if self._room() is not None:
             yield Condition(
                 Problem.DISK_FULL,
-                f"{self._full_message}: {wal.allocation_error}. The node accepts no commands and leads only "
+                f"{self._why_full}. The node accepts no commands and leads only "
                 "if no node with space can; this ends by itself once there is space",
             )
         delay = (

@@ -6,12 +6,14 @@ replicas must reject the same commands.
 
 import asyncio
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Final
 
 from raftlog.core.deployment import CodeReport, encode_table_limit
 from raftlog.core.ids import NOTHING, EntryId, Micros, NodeId
 from raftlog.core.ready import Proposed
 from raftlog.core.versions import SHARES_TABLES
+from raftlog.machine.saving import scratch_space
 from raftlog.node.conditions import Condition, Notice
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.util.units import format_size
@@ -33,6 +35,7 @@ class TableSpace:
         self.own_limit = 0
         """The bytes of rows that this node has space for in the group; 0 if that is ample or unknown."""
         self._shortage = ""
+        self._reserve_bytes = 0
         self._appended: EntryId = NOTHING
 
     @property
@@ -51,7 +54,9 @@ class TableSpace:
 
     @property
     def is_starved(self) -> bool:
-        """Whether the tables have failed on a disk that is short of space, and have not caught up with the log."""
+        """Whether tables wait in memory for space, or have failed for lack of it and have yet to catch up."""
+        if scratch_space.overflow_bytes(self._context.scratch):
+            return True
         queue = self._replica.apply_queue
         is_behind = not self._replica.may.inspect or queue.applied < queue.target_index
         return (
@@ -74,9 +79,23 @@ class TableSpace:
             await asyncio.sleep(_CHECK_SECONDS)
             if self._replica.may.inspect:  # otherwise the size is unknown
                 self._measure()
+                await self._hold_reserve()
             await self._replica.snapshot_schedule.follow_free_space()
-            if self.own_limit or self._limit_in_force:
+            if has_overflow := scratch_space.overflow_bytes(self._context.scratch):
+                await self._context.offload.run(partial(scratch_space.store_overflow, self._context.scratch))
+            if has_overflow or self.own_limit or self._limit_in_force:
                 self._context.schedule_full_run()
+
+    async def _hold_reserve(self) -> None:
+        """Let the reserve grow with the tables, and renew it after a time in which a snapshot may have used it."""
+        if (folder := self._context.scratch) is None or (size := self.size) < scratch_space.MIN_RESERVE_BYTES:
+            return
+        wanted = min(scratch_space.MAX_RESERVE_BYTES, 1 << size.bit_length())
+        if (self._context.free_bytes() or 0) < 3 * wanted:
+            self._reserve_bytes = 0
+        elif wanted > self._reserve_bytes:
+            self._reserve_bytes = wanted
+            await self._context.offload.run(partial(scratch_space.hold_reserve, folder, wanted))
 
     def _measure(self) -> None:
         self.own_limit, self._shortage = 0, ""

@@ -9,8 +9,10 @@ from raftlog.node.conditions import Condition, Notice
 from raftlog.server.context import ServerContext
 from raftlog.server.declared_layouts import layout_differences
 from raftlog.server.memory_watch import memory_conditions
+from raftlog.util.units import format_size
 
 _LATE_RENEWAL_SECONDS = 7 * 86_400
+_AMPLE_FREE_BYTES = 1 << 30
 
 
 def process_conditions(context: ServerContext) -> Iterator[Condition]:
@@ -42,6 +44,7 @@ def service_conditions(context: ServerContext, node: Node, advertised: str) -> I
         machines.listed, machines.first_machine.name, options.shards, options.replicas
     ):
         yield Condition(Notice.LAYOUT_DIFFERS, difference)
+    yield from _disk_conditions(context, node)
     yield from context.split_trials.conditions()
     if context.events is not None:
         yield from context.events.conditions()
@@ -54,4 +57,17 @@ def service_conditions(context: ServerContext, node: Node, advertised: str) -> I
             f"the cluster looks for this node ({member.name}) at {member.client_address}, and it advertises "
             f"{advertised}: start it there, tell the cluster with `raftlog member update`, or, where every "
             "member has moved, each of them with `raftlog readdress`; or is this another node's data directory?",
+        )
+
+
+def _disk_conditions(context: ServerContext, node: Node) -> Iterator[Condition]:
+    """Warn at a fifth of the disk, unless that is still ample for what this node stores."""
+    if (space := context.space.recent()) is None or space.free >= space.size // 5:
+        return
+    if space.free < max(_AMPLE_FREE_BYTES, node.wal.size + node.wal.snapshots.size):
+        yield Condition(
+            Notice.DISK_FILLS_UP,
+            f"its disk is {100 - 100 * space.free // space.size}% full, with {format_size(space.free)} free, and a "
+            "full disk takes no writes: enlarge the disk, remove other programs' files, or delete data and run "
+            "`raftlog snapshot` twice (`raftlog docs disk-trouble`)",
         )

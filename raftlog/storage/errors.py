@@ -58,6 +58,10 @@ class StorageRefused(Exception):
     """The node must not use this data directory. The message says why and what to do."""
 
 
+class SnapshotLost(StorageRefused):
+    """The log begins after a snapshot that is missing or damaged, and no other node can replace that snapshot."""
+
+
 class CompactedLog(Portable, Exception):
     """The requested entries were replaced by a snapshot. The log now begins at index `first`."""
 

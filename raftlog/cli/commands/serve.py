@@ -42,6 +42,7 @@ from raftlog.server.process import ServerFailed, run
 from raftlog.server.server import refuse_optimised
 from raftlog.server.terminal import connect_terminal
 from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
+from raftlog.storage.errors import SnapshotLost
 from raftlog.util.failpoints import Action
 from raftlog.util.text import NotText, decode_text, read_file
 
@@ -416,7 +417,7 @@ def _parse_addresses(listed: tuple[str, ...]) -> tuple[str, ...]:
 
 def _exit_error(error: ServerFailed) -> CommandFailed:
     match error.cause:
-        case LogDamaged():
+        case LogDamaged() | SnapshotLost():
             return CommandFailed(str(error), Exit.DAMAGED)
         case Removed():
             return CommandFailed(str(error), Exit.REMOVED)

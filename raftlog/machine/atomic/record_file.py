@@ -1,8 +1,10 @@
 """`RecordFile`: a file to which a table appends records, and which snapshots share once it is sealed.
 
 A start trusts only snapshots and the log, so a file needs no recovery. It is open only during a read or a write.
+A file that does not fit on the disk waits in memory (`raftlog.machine.saving.scratch_space`).
 """
 
+import errno
 import hashlib
 import os
 import threading
@@ -17,12 +19,14 @@ from typing import Final
 from xxhash import xxh3_64, xxh3_64_intdigest
 
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving import scratch_space
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.util.fsync import sync_path
 
 SUFFIX: Final = ".rows"
 _MIN_SYNCED_BYTES: Final = 64 << 10
 """A smaller file is left for its snapshot to sync."""
+_NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 _numbers = count()
 
 
@@ -59,8 +63,26 @@ class RecordFile:
         """The file of a snapshot, if this object only reads that in place."""
         self._written = xxh3_64()
         self._checksum: bytes | None = None
-        self._is_sealed = False
+        self._is_sealed = self._has_overflowed = False
         self._lock = threading.Lock()
+
+    @classmethod
+    def begin(cls, folder: Path | None, data: bytes) -> "RecordFile":
+        """Return a new file that starts with `data`, and that overflows if the disk is full."""
+        try:
+            (file := cls(folder)).append(data)
+        except OSError as error:
+            if (
+                folder is None
+                or error.errno not in _NO_SPACE
+                or not scratch_space.may_overflow(folder, len(data))
+            ):
+                raise
+            file = cls(folder)
+            file._has_overflowed = True
+            file.append(data)
+            scratch_space.begin_overflow(file, folder)
+        return file
 
     @classmethod
     def of(cls, shared: SharedFile) -> "RecordFile":
@@ -73,28 +95,62 @@ class RecordFile:
             file.path = str(shared.path)
         return file
 
+    @property
+    def is_linked(self) -> bool:
+        """Whether a snapshot has a hard link to the file, so that removing the file frees no space."""
+        return self._checksum is not None and bool(self.path) and os.stat(self.path).st_nlink > 1
+
     def read(self, offset: int, length: int) -> bytes:
+        memory = self._memory  # first, because another thread may store the file meanwhile
         if not self.path:
-            return bytes(self._memory[offset : offset + length])
+            return bytes(memory[offset : offset + length])
         with FileIO(self.path) as file:  # unlike a bare descriptor, this is closed if a query is interrupted
             return os.pread(file.fileno(), length, offset)
 
     def append(self, data: bytes) -> int | None:
-        """Add data and return its offset, or return None if the file is sealed."""
+        """Add data and return its offset, or return None if the file is sealed. A failure leaves the file unchanged."""
         with self._lock:
             if self._is_sealed:
                 return None
-            if self._folder is None:
+            if self._folder is None or self._has_overflowed:
                 self._memory += data
             else:
-                if not self.path:
-                    self._create(lambda path: path.touch(mode=0o600, exist_ok=False))
-                with open(self.path, "r+b") as file:
-                    file.seek(self.size)
-                    file.write(data)
+                self._write(data)
             self._written.update(data)
             self.size += len(data)
             return self.size - len(data)
+
+    def append_if_possible(self, data: bytes) -> int | None:
+        """Add data like `append`, but also return None if there is no space for it."""
+        if self._has_overflowed and not scratch_space.may_overflow(self._folder, len(data)):
+            return None
+        try:
+            return self.append(data)
+        except OSError as error:
+            if error.errno not in _NO_SPACE:
+                raise
+            return None
+
+    def _write(self, data: bytes) -> None:
+        if not self.path:
+            self._create(lambda path: path.touch(mode=0o600, exist_ok=False))
+        try:
+            with open(self.path, "r+b") as file:
+                file.seek(self.size)
+                file.write(data)
+        except OSError:
+            # A snapshot may yet link the file, and would be damaged by the part that was written.
+            with suppress(OSError):  # `share` then rejects the file
+                os.truncate(self.path, self.size)
+            raise
+
+    def store(self) -> None:
+        """Write a file that has overflowed, if the disk has space by now. Raises nothing."""
+        with self._lock, suppress(OSError):
+            if self._has_overflowed and self._folder and scratch_space.free_bytes(self._folder) >= self.size:
+                self._create(SharedFile(bytes(self._memory), self.size, self._checksum).place)
+                self._memory, self._has_overflowed = b"", False
+                scratch_space.end_overflow(self)
 
     def sync(self) -> None:
         """Write the file's dirty pages now, which would otherwise delay the log or a snapshot."""
@@ -103,7 +159,7 @@ class RecordFile:
 
     def in_folder(self, folder: Path | None) -> "RecordFile":
         """Seal the file, and return one with its content that lasts as long as `folder`: itself, a link or a copy."""
-        content = self._seal()
+        content = self.seal()
         if self._source is None and self._folder == folder:
             return self
         file = RecordFile(folder)
@@ -121,16 +177,19 @@ class RecordFile:
 
     def share(self) -> SharedFile:
         """Seal the file, and return it for a snapshot. The first call reads, verifies and syncs the whole file."""
-        self._seal()
+        self.seal()
+        self.store()
         if self._checksum is None:
-            content = self.read(0, self.size)  # at once: a busy node returns the GIL only after milliseconds
+            # At once, since a busy node returns the GIL only after milliseconds. One more byte reveals a longer file.
+            content = self.read(0, self.size + 1)
             if xxh3_64_intdigest(content) != self._written.intdigest():
                 raise OSError("it is damaged")
             self.sync()
             self._checksum = hashlib.sha256(content).digest()
-        return self._seal()
+        return self.seal()
 
-    def _seal(self) -> SharedFile:
+    def seal(self) -> SharedFile:
+        """Let the file grow no more, and return its content without verifying it."""
         with self._lock:
             self._is_sealed, self._memory = True, bytes(self._memory)
             return SharedFile(

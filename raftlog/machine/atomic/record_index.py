@@ -16,6 +16,7 @@ from xxhash import xxh3_64_intdigest, xxh32_intdigest
 from raftlog.machine.atomic.index_base import SLOT_BYTES, IndexBase
 from raftlog.machine.atomic.record_file import RecordFile, TableFiles
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.saving import scratch_space
 
 MAX_FILE_BYTES = 8 << 20
 MIN_FILE_BYTES = 256 << 10
@@ -24,6 +25,12 @@ MAX_SPACE: Final = 1.5
 """The multiple of the live bytes above which each write also moves records out of the emptiest file."""
 _MOVED_FACTOR: Final = 4
 """The max bytes that a write moves, for each byte that it has written or made dead."""
+_FREE_PER_DEAD_BYTE: Final = 4
+_LIVE_PER_DEAD_BYTE: Final = 64
+"""A table is short of space if its dead bytes exceed these shares of the free space and of its live bytes together.
+
+The second share bounds how much is moved for each write on a full disk.
+"""
 _SLOT: Final = struct.Struct("<IIIQ")
 """A record's file, offset, length and checksum."""
 assert _SLOT.size == SLOT_BYTES
@@ -92,6 +99,8 @@ class Records:
     def __init__(self, owner: TableFiles) -> None:
         self._owner = owner
         self.index = Index()
+        self._earlier = weakref.WeakSet[Index]()
+        """The indexes that views have kept."""
         self.clear()
 
     def clear(self) -> None:
@@ -103,6 +112,8 @@ class Records:
         """The id of the last file that got records."""
         self._emptied = self._cursor = 0
         """The id of the file that is being emptied, if any, and the byte of the slots at which that goes on."""
+        self._linked: set[int] = set()
+        """The ids of the files that were found linked since the last new file."""
 
     def adopt(self, index: Index) -> None:
         """Replace all records with those of another index, whose files are shared and not copied."""
@@ -123,6 +134,7 @@ class Records:
         if self._owner.failure:
             raise LocalFailure(self._owner.failure)
         if self.index.readers:
+            self._earlier.add(self.index)
             self.index = self.index.copy()
         index = self.index
         before = sum(index.live.values()) + (written := sum(len(body) for _, body in records))
@@ -135,11 +147,46 @@ class Records:
             live = sum(index.live.values())
             # Each snapshot seals a file, so a quiet table would collect small files if only their bytes counted.
             used = sum(max(file.size, limit // 4) for file in index.files.values())
-            if self._emptied or used > MAX_SPACE * live + 2 * limit:
+            dead = sum(file.size for file in index.files.values()) - live
+            allowed = min(MAX_FILE_BYTES, max(MIN_FILE_BYTES, live // _LIVE_PER_DEAD_BYTE))
+            free = self._free_bytes() if dead > allowed else None
+            allowed = dead if free is None else allowed + free // _FREE_PER_DEAD_BYTE
+            # These moves free nothing until the next snapshot, which must still fit.
+            has_space = free is None or free >= MAX_FILE_BYTES
+            if has_space and (self._emptied or used > MAX_SPACE * live + 2 * limit or dead > allowed):
                 budget = _MOVED_FACTOR * max(written, before - live)
                 self._append(list(self._records_to_move(budget)), limit, syncs=syncs)
+            if dead > allowed:
+                self._free_dead_space(allowed, limit)
         except OSError as error:
             raise self._owner.fail(error) from error
+
+    def _free_bytes(self) -> int | None:
+        if (folder := self._owner.folder) is None:
+            return None
+        # Overflow also reveals a quota, which the free space hides.
+        return 0 if scratch_space.overflow_bytes(folder) else scratch_space.free_bytes(folder)
+
+    def _free_dead_space(self, allowed: int, limit: int) -> None:
+        """Empty whole files, until those whose removal frees space at once have at most `allowed` dead bytes."""
+        index = self.index
+        dead = {id: file.size - index.live[id] for id, file in index.files.items() if id not in self._linked}
+        if sum(dead.values()) <= allowed:
+            return
+        # To empty a file that a snapshot or a view keeps would only take more space.
+        self._linked.update(id for id in dead if index.files[id].is_linked)
+        kept = self._linked.union(*(each.files for each in self._earlier if each.readers))
+        ids = sorted(dead.keys() - kept, key=lambda id: (index.live[id] / index.files[id].size, id))
+        total = sum(dead[id] for id in ids)
+        for id in ids:
+            if total <= allowed:
+                return
+            index.files[id].seal()
+            self._emptied, self._cursor = id, 0
+            while id in index.live:
+                self._append(list(self._records_to_move(min(limit // 4, index.live[id]))), limit, syncs=False)
+            self._emptied, total = 0, total - dead[id]
+            scratch_space.store_overflow(self._owner.folder)
 
     def _release(self, start: bytes) -> int | None:
         """Count the record with a start key as dead, and return its position; None if there is no such record."""
@@ -157,12 +204,11 @@ class Records:
             return
         index, data = self.index, b"".join([body for _, body in records])
         file = index.files.get(self._open)
-        if file is None or file.size >= limit or (offset := file.append(data)) is None:
+        if file is None or file.size >= limit or (offset := file.append_if_possible(data)) is None:
             if syncs and file is not None:
                 file.sync()
-            file, offset = RecordFile(self._owner.folder), 0
-            file.append(data)
-            self._add_file(file)
+            offset = 0
+            self._add_file(RecordFile.begin(self._owner.folder, data))
         id, starts, slots, size = self._open, index.starts, index.slots, _SLOT.size
         index.live[id] += len(data)
         self._owner.written += len(data)
@@ -181,6 +227,7 @@ class Records:
         while id in index.files or id in (0, self._open, self._emptied):
             id = xxh32_intdigest(_ID.pack(id), len(index.starts) & 0xFFFFFFFF)
         self._open, index.files[id], index.live[id] = id, file, 0
+        self._linked.clear()  # their snapshots may be gone
 
     def _records_to_move(self, budget: int) -> Iterator[Stored]:
         """Yield about `budget` bytes of the live records of the emptiest file."""

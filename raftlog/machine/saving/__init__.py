@@ -7,4 +7,5 @@
 - `stream_format`: the framing and checksum of a snapshot stream.
 - `database_file`: the scratch files of SQLite, their read views and their snapshot streams.
 - `shared_file`: immutable files that snapshots refer to instead of copying them.
+- `scratch_space`: files that wait in memory for disk space, and a reserve of space for snapshots.
 """

@@ -15,16 +15,17 @@ class DiskPressure:
     def __init__(self, interval_bytes: int) -> None:
         """`interval_bytes` is how much is written between two snapshots while there is space."""
         self._interval_bytes = interval_bytes
-        self._free = self._needed = 0
+        self._free = self._needed = self._copied_bytes = 0
 
-    def update(self, free: int | None, snapshot_bytes: int) -> None:
-        """Note the free space, if it is known, and the size of the newest snapshot of tables, or 0."""
+    def update(self, free: int | None, table_bytes: int, copied_bytes: int) -> None:
+        """Note the free space, if it is known, the size of the tables, and how much of them a snapshot must copy."""
         self._free = free or 0
-        self._needed = 0 if free is None else min(3 * self._interval_bytes, 8 * snapshot_bytes)
+        self._needed = 0 if free is None else min(3 * self._interval_bytes, 8 * table_bytes)
+        self._copied_bytes = 0 if free is None else copied_bytes
 
     @property
     def is_short(self) -> bool:
-        return self._free < self._needed
+        return self._free < self._needed + self._copied_bytes
 
     @property
     def is_nearly_full(self) -> bool:

@@ -5,6 +5,7 @@ process that replays the log. `builders` implements both ways.
 """
 
 import asyncio
+import traceback
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
@@ -23,6 +24,7 @@ from raftlog.machine.code.dependencies import libraries
 from raftlog.machine.code.sources import pinned_sources
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.protocols import CheckpointAt
+from raftlog.machine.saving import scratch_space
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import StateMachine
@@ -87,6 +89,8 @@ SMALL_STATE = 1 << 20
 A worker process needs 0.3 s of processor time just to import the state machine.
 """
 _MAX_STAGGER = 0.25
+_ROWS_PER_INDEX_BYTE = 50
+"""A low estimate of the bytes of rows for each byte that a snapshot writes when it links their files."""
 KEPT_SNAPSHOTS = 2
 """The number of snapshots kept per group."""
 
@@ -190,6 +194,9 @@ class SnapshotSchedule:
         self.second_copies = SecondCopies(context, group, raft, on_event, self.pressure)
         self._replay_cost = 0
         """The state's `replay_cost` at the last snapshot."""
+        self._previous_cost: int | None = None
+        """While a snapshot is written, that cost at the snapshot before it."""
+        self._table_bytes = 0
         self._is_early = self._has_been_early = False
         """Whether only that cost makes the next snapshot due, and whether that was ever so."""
         self._previous_start: Index = 0
@@ -284,7 +291,7 @@ class SnapshotSchedule:
 
     def on_state_replaced(self) -> None:
         """Begin to count the work of a new state, and request a second snapshot if a single node lacks one."""
-        self._replay_cost = 0
+        self._replay_cost, self._previous_cost = 0, None
         # After a restore from a backup, a group's only node has nothing to fall back on.
         snapshots = self._context.wal.snapshots.all(self._group)
         if self.second_copies.are_wanted and len(snapshots) == 1 and self._raft.state.log.first > 1:
@@ -416,15 +423,33 @@ class SnapshotSchedule:
         if self._is_due_by_log(now):
             self._is_early = False
             return True
-        if not self.shares_rows or self._busy or now < max(self._not_before, self._cooldown_until):
+        if not self.shares_rows or self._busy or now < self._not_before:
             return False
-        # A short entry may change many rows, and each change of a row writes a whole record.
-        cost = access_to(self._applier.machine).replay_cost - self._replay_cost
-        self._is_early = (
-            cost >= self.pressure.interval_bytes
-            and self._raft.state.membership.versions.level >= SHARES_TABLES
+        self._is_early = self._has_written(1, since=self._replay_cost) and (
+            now >= self._cooldown_until or self.is_urgent(now)
         )
         return self._is_early
+
+    def is_urgent(self, now: Micros) -> bool:
+        """Return whether applying must wait for a snapshot, because afterwards there might be no space for one.
+
+        Only a snapshot frees replaced files. A failed snapshot ends the wait, and so does an export, which takes long.
+        """
+        if not self.pressure.is_short or now < self._not_before:
+            return False
+        if self._previous_cost is not None:
+            return self._has_written(2, since=self._previous_cost)
+        return self._idle.is_set() and self._has_written(2, since=self._replay_cost)
+
+    def _has_written(self, intervals: int, *, since: int) -> bool:
+        """Return whether tables whose snapshots share files have done so much work after the `replay_cost` `since`."""
+        # A short entry may change many rows, and each change of a row writes a whole record.
+        cost = access_to(self._applier.machine).replay_cost - since
+        return cost >= intervals * self.pressure.interval_bytes and self._may_share_tables
+
+    @property
+    def _may_share_tables(self) -> bool:
+        return self._applier.versions.level >= SHARES_TABLES  # the membership's level is ahead of the state's
 
     def _is_due_by_log(self, now: Micros) -> bool:
         if self._busy and self._since.overdue(self._retention, _OVERTAKEN_FACTOR):
@@ -495,7 +520,7 @@ class SnapshotSchedule:
             return self._begin_checkpoint(self._captured.popleft(), now)
         wal, index = self._context.wal, applier.applied.index
         self._dropped.append(applier.dropped_bytes)
-        self._replay_cost = access_to(applier.machine).replay_cost
+        previous_cost, self._replay_cost = self._replay_cost, access_to(applier.machine).replay_cost
         is_early, self._is_early = self._is_early and not self._requested, False
         snapshots = wal.snapshots.all(self._group)
         # Only the compaction is left to do if all retained snapshots are at this index, or a removal has failed.
@@ -509,6 +534,7 @@ class SnapshotSchedule:
         if maker is not None:
             self._busy, self._requested, self._written = True, False, 0
             self._idle.clear()
+            self._previous_cost = previous_cost
             self._has_been_early |= is_early
             if not is_early:
                 self._count_from(index, now)
@@ -631,6 +657,8 @@ class SnapshotSchedule:
                 await self._events.flush()
             async with self._context.snapshot_slots:
                 self._has_begun, started_at = True, self._context.clock.monotonic()
+                if not is_export:
+                    await self._use_reserve_if_needed()
                 manifest = await maker()
             if self._ended:
                 return  # the group was removed, and all its snapshots will be deleted
@@ -660,15 +688,23 @@ class SnapshotSchedule:
             self._raft.snapshot_taken(last_entry, self._context.clock.monotonic())
             await self._compact()
         except SnapshotNotTaken as reason:
+            # A reference cycle of the error would keep the captured state, and so its replaced files.
+            traceback.clear_frames((reason.__cause__ or reason).__traceback__)
             if not self._aborted:
                 self._handle_failure(reason)
         except DiskError as problem:
             self._report_failure(f"cannot delete old snapshots: {problem}", self._context.clock.monotonic())
         finally:
             self._busy = self._aborted = self._has_begun = False
-            self._writing_checkpoint = 0
+            self._writing_checkpoint, self._previous_cost = 0, None
             self._idle.set()
             self._context.schedule_full_run()
+
+    async def _use_reserve_if_needed(self) -> None:
+        size, folder = self._size_of_tables, self._context.scratch
+        if folder is not None and size >= scratch_space.MIN_RESERVE_BYTES:
+            needed = size // _ROWS_PER_INDEX_BYTE if self._may_share_tables else size
+            await self._context.offload.run(partial(scratch_space.release_reserve, folder, needed))
 
     def _handle_failure(self, reason: SnapshotNotTaken) -> None:
         """Report a failed snapshot, with a retry delay that depends on the kind of failure."""
@@ -726,11 +762,20 @@ class SnapshotSchedule:
         newest = self._context.wal.snapshots.newest(self._group)
         return newest if newest is not None and self.has_table_files(newest) else None
 
+    @property
+    def _size_of_tables(self) -> int:
+        """The bytes of the rows at the last measurement, or of the newest snapshot of their files if that is more."""
+        newest = self._newest_of_tables
+        return max(self._table_bytes, 0 if newest is None else newest.size)
+
     def _measure_pressure(self) -> None:
-        if (newest := self._newest_of_tables) is None:
-            self.pressure.update(None, 0)
-        else:
-            self.pressure.update(self._context.free_bytes(), newest.size)
+        size = sum(size for _, size in access_to(self._applier.machine).table_sizes().values())
+        # A state that is being rebuilt will need the space of the state before it.
+        is_rebuilt = self._applier.applied.index < self._raft.state.applied
+        self._table_bytes = max(size, self._table_bytes) if is_rebuilt else size
+        size = self._size_of_tables
+        free = self._context.free_bytes() if size else None
+        self.pressure.update(free, size, 0 if self._may_share_tables else size)
 
     async def follow_free_space(self) -> None:
         """Drop what is dispensable if the disk is short of space for tables. Call this every second."""
@@ -758,6 +803,8 @@ class SnapshotSchedule:
         await self._context.wal.snapshots.keep_newest(
             self._group, keep_count, now=now, also=self._unarchived_start
         )
+        if self.pressure.is_short:
+            await self._context.wal.snapshots.remove_unlisted(even_the_last=True)
         self._has_leftovers = False
         await self.keep_spares()
         try:

@@ -265,11 +265,11 @@ class ReplicaState:
         on_applied: Callable[[Sequence[Applied], Micros], None],
     ) -> bool:
         """Apply entries for one time slice, pass them to `on_applied` once recorded, and say if there were any."""
-        queue, has_applied = self.apply_queue, False
+        queue, has_applied, is_waiting = self.apply_queue, False, False
         self._feeder.feed_apply_queue()
         deadline = now + APPLY_SLICE
         # Alternate between applying entries and running the queries that waited for the state machine.
-        while queue.busy:
+        while queue.busy and not (is_waiting := self._waits_for_snapshot(now)):
             if self._recorder.is_enabled:
                 self._recorder.before_applying(now)
             if entries := queue.step(deadline, commands_of):
@@ -292,9 +292,15 @@ class ReplicaState:
             self._on_other_code(queue.refused)
         if self.raft.state.disputed is not None:
             self.replay.dispute(self.raft.state.disputed)
-        if queue.busy:
+        if queue.busy and not is_waiting:
             self.context.schedule_run()
+        elif is_waiting and not self.snapshot_schedule.progress.writing:
+            self.context.schedule_full_run()  # which begins the snapshot
         return has_applied
+
+    def _waits_for_snapshot(self, now: Micros) -> bool:
+        """Return whether a snapshot has to free space before the next entry."""
+        return self.snapshot_schedule.is_urgent(now) and self.can_capture and self.may.compact
 
     def _record(self, entries: Sequence[Applied], now: Micros) -> None:
         """Record what a time slice has produced. This comes before any result is sent, also after a quarantine."""

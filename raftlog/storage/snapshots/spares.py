@@ -8,7 +8,7 @@ import hashlib
 from collections.abc import Callable, Iterable
 
 from raftlog.storage.atomic_write import TEMPORARY, remove_files
-from raftlog.storage.disk import Disk, DiskError
+from raftlog.storage.disk import Disk, DiskError, DiskFull
 from raftlog.storage.snapshots.manifest import SHARED_SUFFIX, SPARE_SUFFIX, is_spare
 
 
@@ -37,7 +37,13 @@ class Spares:
     async def restore(self, part: str) -> bool:
         """Replace a damaged or missing part with its copy. Return False if there is no intact copy."""
         async with self._lock:
-            return part in self._parts and await self._copy(spare_of(part), part)
+            try:
+                return part in self._parts and await self._copy(spare_of(part), part)
+            except DiskFull:  # the copy is intact, and becomes the part
+                await self._disk.rename(spare_of(part), part)
+                self._parts.remove(part)
+                await self._disk.sync_names()
+                return True
 
     async def is_damaged(self, part: str) -> bool:
         """Return whether a part has a copy that is damaged or missing."""

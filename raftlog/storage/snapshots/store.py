@@ -58,7 +58,7 @@ class Snapshots:
     - the snapshot that `newest` returns is durable, and stays until a newer snapshot of its group is durable;
     - a manifest is removed before its parts, so no manifest on disk names a removed file;
     - shared parts stay while there is no snapshot, because the next snapshot will come from another node and
-      probably lists them.
+      probably lists them. A node that is short of space removes them anyway.
     """
 
     def __init__(
@@ -154,10 +154,13 @@ class Snapshots:
         parts = [name for name in names if is_part(name) and name not in listed]
         leftovers = [name for name in parts if parse_snapshot_id(name) not in unreadable_ids] + unfinished
         await remove_files(at_step(self._disk, "snapshot.leftovers"), leftovers)
-        await self._remove_unlisted()
+        await self.remove_unlisted()
 
-    async def _remove_unlisted(self, *, even_the_last: bool = False) -> None:
-        """Remove the shared parts that no snapshot lists, unless an unreadable manifest might list them."""
+    async def remove_unlisted(self, *, even_the_last: bool = False) -> None:
+        """Remove the shared parts that no snapshot lists, unless an unreadable manifest might list them.
+
+        While there is no snapshot, that takes `even_the_last`. Raises DiskError.
+        """
         if (even_the_last or any(self._groups.values())) and not self._read_errors:
             half_removed_parts = {
                 name for manifest in self._half_removed.values() for name in manifest.part_names
@@ -328,8 +331,15 @@ class Snapshots:
                 await self.check(manifest, number)
 
     async def remove_spares(self, manifest: Manifest) -> None:
-        """Remove the second copies of a snapshot's shared parts. Raises DiskError."""
-        await self._spares.remove(set(manifest.part_names).__contains__)
+        """Remove the second copies of a snapshot's shared parts, each once its part has proved intact.
+
+        Raises:
+            SnapshotDamaged, DiskError: a part is damaged or unreadable, and keeps its copy.
+        """
+        for number, name in enumerate(manifest.part_names, start=1):
+            if name in self._spares:
+                await self.check(manifest, number)
+                await self._spares.remove(name.__eq__)
 
     async def remove_old_spares(self) -> None:
         """Remove the second copies of the parts that no group's newest snapshot lists. Raises DiskError."""
@@ -425,7 +435,7 @@ class Snapshots:
         manifests = [name for name in names if not is_part(name)]
         await remove_files(self._disk, manifests)
         await remove_files(self._disk, [name for name in names if is_part(name)])
-        await self._remove_unlisted()  # its links would keep replaced files on a full disk
+        await self.remove_unlisted()  # its links would keep replaced files on a full disk
 
     def add(self, manifest: Manifest) -> None:
         """Register a snapshot that has become durable."""
@@ -453,7 +463,7 @@ class Snapshots:
             self._sent_at.pop(manifest.id, None)
             await self.remove_attempt(manifest.id)
         if expired:
-            await self._remove_unlisted(even_the_last=True)
+            await self.remove_unlisted(even_the_last=True)
 
     def record_sent(self, manifest: Manifest, now: Micros) -> None:
         """Record that data of a snapshot was sent to a peer, so that `keep_newest` retains the snapshot for a while."""
@@ -481,7 +491,7 @@ class Snapshots:
             await self._discard(manifest)
         while failed := [manifest for manifest in self._failed_removals.values() if manifest.group == group]:
             await self._discard(failed[0])
-        await self._remove_unlisted()
+        await self.remove_unlisted()
 
     def _held(self, older: Iterable[Manifest], now: Micros) -> list[Manifest]:
         recent = [
@@ -499,7 +509,7 @@ class Snapshots:
         """
         if manifest in self._groups.get(manifest.group, []):
             await self._discard(manifest)
-            await self._remove_unlisted()
+            await self.remove_unlisted()
 
     async def remove_groups(self, has_ended: Callable[[GroupId], bool]) -> None:
         """Remove all snapshots of the groups that have ended.
@@ -517,7 +527,7 @@ class Snapshots:
         for manifest in ended:
             await self._discard(manifest)
         if ended:
-            await self._remove_unlisted(even_the_last=True)
+            await self.remove_unlisted(even_the_last=True)
 
     async def _discard(self, manifest: Manifest) -> None:
         if manifest in self._groups[manifest.group]:

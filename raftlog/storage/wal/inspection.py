@@ -29,8 +29,8 @@ from raftlog.storage.segments.format import (
 from raftlog.storage.segments.records import EntryRecord, GroupListRecord, Record, decode_records
 from raftlog.storage.segments.segment import segment_sequences
 from raftlog.storage.snapshots import Manifest, Snapshots
-from raftlog.storage.snapshots.manifest import decode_manifest, is_manifest
-from raftlog.storage.snapshots.spares import Spares
+from raftlog.storage.snapshots.manifest import decode_manifest, is_manifest, is_shared
+from raftlog.storage.snapshots.spares import Spares, spare_of
 from raftlog.storage.snapshots.store import read_manifest
 from raftlog.storage.wal.recovery import ExaminedLog, examine, length_without_zeros, search
 from raftlog.storage.wal.repair import only_voter_reason, plan_repair
@@ -238,6 +238,13 @@ async def verify(disk: Disk) -> LogReport:
     problems += [f"{report.file}: {report.problem}" for report in snapshots if report.problem]
     problems += _missing_snapshots(examined, snapshots)
     problems += [problem async for problem in _bad_entries(disk)]
+    spares = Spares(disk, names)
+    bad_spares = [spare_of(name) for name in names if is_shared(name) and await spares.is_damaged(name)]
+    if bad_spares and not problems:
+        way_to_start = (
+            "a start does not need the damaged second copies: remove them, and the node makes them again"
+        )
+    problems += [f"{name}: the second copy does not match its checksum" for name in bad_spares]
     segments = sum(segment_sequence(name) is not None for name in names)
     quarantined = tuple(name for name in names if QUARANTINE_SUFFIX in name)
     if identity is None and segments and not problems:

@@ -15,7 +15,7 @@ from raftlog.storage.directory.group_list import load_group_list
 from raftlog.storage.directory.identity import DirectoryIdentity, has_log, save_identity
 from raftlog.storage.directory.restored import Restored, adopt_restored_state, load_restored
 from raftlog.storage.disk import Disk, DiskError
-from raftlog.storage.errors import DAMAGE_ADVICE, Damage, LogDamaged, StorageRefused
+from raftlog.storage.errors import DAMAGE_ADVICE, Damage, LogDamaged, SnapshotLost, StorageRefused
 from raftlog.storage.failpoints import at_step, reach, with_failpoints
 from raftlog.storage.segments.format import MAX_SEGMENT, MIN_SEGMENT, SEGMENT_SIZE, SegmentHeader
 from raftlog.storage.segments.group_index import GroupLog
@@ -143,9 +143,7 @@ async def prepare_log(
                 raise read_error
             if not repair or only_voter_reason(identity.node, group, log.membership):
                 found = "".join(f"; set aside as damaged: {each}" for each in snapshots.damage)
-                raise StorageRefused(
-                    f"group {group} {reason}: put it back, or go on without this node{found}"
-                )
+                raise SnapshotLost(f"group {group} {reason}: put it back, or go on without this node{found}")
             damage.append(Damage("snapshots", 0, reason, f"group {group}"))
     await snapshots.quarantine_unreadable()
     await make_end_durable(disk, examined)
