@@ -165,7 +165,8 @@ class Rows:
             self.count += rows
             self.size += growth
             record.size += growth + rows * _ROW_BYTES
-            self._buffered += growth + rows * _ROW_BYTES
+            # A part of the removed bytes still counts, because only a flush frees their space in the files.
+            self._buffered += max(change := growth + rows * _ROW_BYTES, change * 15 // 16)
         if value is not None:
             self._digest += xxh3_64_intdigest(value, seed)
         elif record.size < RECORD_BYTES // 4 and record.stop != END:

@@ -115,7 +115,10 @@ async def test_a_split_keeps_all_rows_without_a_fork_and_leaves_no_files(world):
 @cluster_test(machine=Shop, nodes=1)
 async def test_a_full_disk_delays_a_split_and_is_not_blamed_on_the_class(world):
     members = await fill(world)
-    with patch.object(RecordFile, "_create", side_effect=OSError(errno.ENOSPC, "No space")):
+    with (
+        patch.object(RecordFile, "_create", side_effect=OSError(errno.ENOSPC, "No space")),
+        patch("raftlog.machine.saving.scratch_space.MAX_OVERFLOW_BYTES", 0),
+    ):
         with pytest.raises(ChangeNotDone, match=r"not possible.*No space"):
             await plan_split(members, "shop", 2)
         await begin_trial(members, "shop", 2)

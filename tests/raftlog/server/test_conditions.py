@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from unittest.mock import Mock
 
 from raftlog.admin import StatusReply
 from raftlog.admin.status import cluster_warnings, node_values
@@ -9,6 +10,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import encode_call
 from raftlog.node.conditions import Condition, Notice, Problem, impairments
 from raftlog.server.http.metrics import ServerMetrics, families
+from raftlog.server.ports import Space
 from raftlog.server.status import status_reply
 from tests.raftlog.node.state.support import Till, restart, run
 from tests.support.cluster import cluster_test, node_of, wait_for_leader
@@ -47,6 +49,16 @@ async def test_a_problem_of_a_replica_has_a_flag_a_sentence_and_a_group(world):
     assert (condition["name"], condition["group"]) == ("query_changed_state", 0)
     assert condition["sentence"].startswith("a query of Till has changed the state")
     assert warnings == [f"{host.name}: {condition['sentence']}"]
+
+
+@cluster_test(nodes=1)
+async def test_the_status_warns_of_a_disk_that_fills_up_unless_much_space_is_left(world):
+    host = await wait_for_leader(world)
+    for size, free, warns in (1000, 130, True), (1000, 210, False), (100_000, 13_000, False):
+        host.server.context.space.recent = Mock(return_value=Space(size << 20, free << 20))
+        raised, _, warnings = shown(host)
+        assert raised == [("raftlog_notice", "disk_fills_up")] * warns
+        assert any("87% full" in text and "enlarge the disk" in text for text in warnings) == warns
 
 
 @cluster_test(nodes=1)

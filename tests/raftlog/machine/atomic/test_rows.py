@@ -15,6 +15,7 @@ from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.atomic.rows import pack
 from raftlog.machine.atomic.table_stream import with_only_live_rows
+from raftlog.machine.saving import scratch_space
 from tests.raftlog.machine.atomic.saved_rows import change, load_saved, new_rows, saved
 
 
@@ -184,9 +185,10 @@ def test_no_damage_gives_a_wrong_answer(tmp_path, how):
     assert detected > 20
 
 
-def test_a_full_disk_is_a_local_failure(tmp_path):
+def test_a_full_disk_is_a_local_failure_beyond_the_limit_for_overflow(tmp_path):
     files, rows = new_rows(tmp_path, CONTENT)
     with (
+        patch.object(scratch_space, "MAX_OVERFLOW_BYTES", 40_000),
         patch("builtins.open", side_effect=OSError(errno.ENOSPC, "No space left")),
         pytest.raises(LocalFailure, match="No space left"),
     ):

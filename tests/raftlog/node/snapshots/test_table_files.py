@@ -19,6 +19,8 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.archive import Archive
+from raftlog.cli.commands.serve import _exit_error
+from raftlog.cli.exit_codes import Exit
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.versions import SHARES_TABLES
 from raftlog.machine.applying.applier import Applier
@@ -38,7 +40,8 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
 from raftlog.node.splitting.follower import SplitFollower
 from raftlog.node.state.replay_check import ReplayCheck
-from raftlog.storage import DiskError, DiskFull
+from raftlog.server.process import ServerFailed
+from raftlog.storage import DiskError, DiskFull, StorageRefused
 from raftlog.storage.snapshots.spares import Spares, spare_of
 from raftlog.storage.wal.inspection import verify
 from raftlog.testing import determinism_guard
@@ -479,6 +482,26 @@ def test_verify_says_whether_a_single_node_will_start(what, how):
     _run_notes(scenario, nodes=1)
 
 
+@notes_test(nodes=1)
+async def test_verify_reports_a_damaged_second_copy(world):
+    await (host := world.hosts[0]).crash()
+    damage(host, spare := min(files(host, ".spare")), "flip")
+    report = await verify(host.disk)
+    assert report.problems == (f"{spare}: the second copy does not match its checksum",)
+    assert "does not need" in report.way_to_start
+
+
+@notes_test(nodes=1)
+async def test_a_single_node_without_a_usable_snapshot_exits_as_damaged(world):
+    await (host := world.hosts[0]).crash()
+    for name in files(host, ".part"):
+        damage(host, name, "lose")
+    with pytest.raises(StorageRefused, match="no such snapshot") as failure:
+        await host.start()
+    host.forget()
+    assert _exit_error(ServerFailed(failure.value)).code == Exit.DAMAGED
+
+
 @notes_test(nodes=1, non_members=1)
 async def test_a_node_notices_a_damaged_file_that_a_peer_fetches(world):
     host, other = world.hosts
@@ -613,6 +636,23 @@ async def test_a_node_gives_up_its_older_snapshot_and_then_its_second_copies_as_
     await host.crash()
     await host.start()
     assert await call(world, Notes.read, 11) == text(11, 2)
+
+
+@notes_test(nodes=1)
+async def test_a_full_disk_does_not_cost_a_damaged_file_its_second_copy(world):
+    (host,) = world.hosts
+    name, content = min(files(host, ".shared").items())
+    with patch.object(table_watch, "MIN_CHECK_PAUSE", 3000):
+        await restart(world, Notes, host)
+        damage(host, name, "flip")
+        host.free_bytes = host.disk.capacity = 0
+        await asyncio.sleep(20)
+    assert files(host, ".shared")[name] == content
+    assert not files(host, ".spare")
+    host.disk.capacity = None
+    await host.crash()
+    await host.start()
+    await assert_is_whole(world)
 
 
 @notes_test(nodes=1, retention=Retention())
