@@ -113,7 +113,7 @@ def test_a_full_disk_serves_reads_and_removals_and_rejects_writes_before_the_mem
         assert len(await call(world, Pages.editions)) == ROWS - 10
         await call(world, Pages.edit, 1, 1)
         await asyncio.sleep(2)
-        with pytest.raises(CallFailed, match="is full"):
+        with pytest.raises(CallFailed, match="full: free some space"):
             await call(world, Pages.edit, 1, 2, deadline=3)
         assert await call(world, Pages.editions) == [1] * ROWS
         assert all(Problem.DISK_FULL in conditions(host) for host in world.hosts)
@@ -150,20 +150,23 @@ async def test_applying_waits_for_the_snapshot_that_frees_space_unless_that_fail
 
 @pytest.mark.parametrize("level", [SHARES_TABLES - 1, LEVEL])
 def test_a_failed_first_snapshot_keeps_no_file_on_a_disk_that_is_short_of_space(level):
-    views, view = weakref.WeakSet(), Rows.view
+    views, sizes, view, write = weakref.WeakSet(), [], Rows.view, SnapshotWriter.write
 
     def remembered(rows):
         views.add(captured := view(rows))
         return captured
 
-    async def fail(writer, digest):
-        error = DiskFull("full")
-        raise error  # the name makes a reference cycle, as the future of a real disk does
+    async def fail_midway(writer, piece):
+        sizes.append(len(piece))
+        if sum(sizes) > 15_000:
+            error = DiskFull("full")
+            raise error  # the name makes a reference cycle, as the future of a real disk does
+        await write(writer, piece)
 
     async def scenario(world):
         host = await fill(world)
         host.free_bytes = 1000
-        with patch.object(SnapshotWriter, "commit", fail), patch.object(Rows, "view", remembered):
+        with patch.object(SnapshotWriter, "write", fail_midway), patch.object(Rows, "view", remembered):
             await snapshot(host)
         assert node_of(host).replica(0).snapshot_schedule.progress.failures
         assert not [name for name in host.disk.platter.names if name.endswith(".shared")]

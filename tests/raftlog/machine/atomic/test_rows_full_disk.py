@@ -78,7 +78,7 @@ def test_a_full_disk_moves_no_records_out_of_files_that_are_kept(keeper, disk):
 
 
 def test_removed_rows_free_their_space_without_further_writes(disk):
-    _, rows = new_rows(disk.folder, large := [(key, bytes(5000)) for key, _ in CONTENT[:20]])
+    _, rows = new_rows(disk.folder, large := [(key, bytes(20_000)) for key, _ in CONTENT[:10]])
     disk.capacity = disk.used
     for key, _ in large[1:]:
         rows.put(key, None)
