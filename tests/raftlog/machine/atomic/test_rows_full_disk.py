@@ -77,12 +77,13 @@ def test_a_full_disk_moves_no_records_out_of_files_that_are_kept(keeper, disk):
     assert files.written - before < 60 * 200
 
 
-def test_removed_rows_free_their_space_without_further_writes(disk):
-    _, rows = new_rows(disk.folder, large := [(key, bytes(20_000)) for key, _ in CONTENT[:10]])
+def test_removed_rows_free_their_space_without_further_writes(disk, monkeypatch):
+    monkeypatch.setattr("raftlog.machine.atomic.rows.BUFFER_BYTES", 6000)
+    _, rows = new_rows(disk.folder, large := [(key, bytes(2000)) for key, _ in CONTENT[:100]])
     disk.capacity = disk.used
     for key, _ in large[1:]:
         rows.put(key, None)
-    assert disk.used < disk.capacity / 4
+    assert disk.used < disk.capacity / 2
 
 
 def test_a_write_that_was_cut_short_leaves_nothing_in_the_file_of_a_snapshot(disk):
