@@ -102,7 +102,7 @@ spec:
           lifecycle:
             # A hook can delay a stop, but cannot refuse it. If this hook fails, the pod's events give the reason.
             preStop:
-              exec: {command: [sh, -c, 'raftlog may-stop "$POD" --wait 300']}
+              exec: {command: [sh, -c, 'raftlog may-stop "$POD" --wait 300s']}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -15,7 +15,7 @@ request() {
 }
 
 announce() {
-    lease=$(request /v1/grant_lease -d "{\"ttl\": ${ttl}000}" | sed -n 's/^{"result":"*\([0-9]*\).*/\1/p')
+    lease=$(request /v1/grant_lease -d "{\"ttl\": \"${ttl}s\"}" | sed -n 's/^{"result":"*\([0-9]*\).*/\1/p')
     [ -n "$lease" ] || return
     case $(request "/kv/$key?lease=$lease" -X PUT --data-raw "$address") in
         *' 200') echo "$key is listed as $address until Ctrl-C" ;;

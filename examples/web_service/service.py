@@ -2,7 +2,6 @@
 instances.
 """
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -13,7 +12,7 @@ from seats import Changed, Seats, Taken
 
 from raftlog import CallFailed, CallUnknown, Client, disconnected
 
-client = Client(os.environ.get("RAFTLOG_NODES", "demo"))  # addresses with commas, or a cluster's directory
+client = Client()  # finds the cluster in RAFTLOG_NODES or pyproject.toml, or that of a test
 
 
 @asynccontextmanager

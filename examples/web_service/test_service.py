@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from fastapi.testclient import TestClient
 from seats import Seats
+from service import app
 
 
 @pytest.fixture(scope="session")
@@ -14,10 +15,7 @@ def nodes(shared_raft_cluster):
 
 
 @pytest.fixture
-def browser(nodes, monkeypatch):
-    monkeypatch.setenv("RAFTLOG_NODES", ",".join(nodes.addresses))
-    from service import app  # which reads the variable
-
+def browser(nodes):
     with TestClient(app) as browser:
         yield browser
 

@@ -19,7 +19,7 @@ from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from tests.docs.pages import python_blocks
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT, run_program
+from tests.support.processes import TIMEOUT, run_program, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -48,7 +48,7 @@ import atexit, multiprocessing
 from raftlog import BlockingClient
 from shop import Shop
 
-client = BlockingClient("demo-shop")
+client = BlockingClient()
 sell = client.machine(Shop).sell
 atexit.register(sell, "last", 1)
 for _ in range(2):  # before and after this process has opened it
@@ -66,6 +66,7 @@ def folder(tmp_path_factory):
     found = tmp_path_factory.mktemp("frameworks")
     for block in python_blocks("docs/frameworks.md"):
         (found / block.split()[1]).write_text(block, encoding="utf-8")
+    (found / "pyproject.toml").write_text('[tool.raftlog]\nmachine = "shop:Shop"\ndir = "demo-shop"\n')
     (found / "project.py").write_text(DJANGO_PROJECT, encoding="utf-8")
     return found
 
@@ -137,6 +138,15 @@ def test_a_program_leaves_no_session(folder, sessions, program):
     done = run_program(command, cwd=folder, timeout=4 * TIMEOUT)
     assert (done.returncode, done.stderr) == (0, "")
     wait_until(lambda: not sessions(), TIMEOUT)
+
+
+def test_the_guides_tests_pass_and_leave_the_developers_cluster_alone(folder, sessions):
+    sell_own = ("call", "sell", "tea", "1", "--dir", folder / "demo-shop")
+    takings = int(succeed(*sell_own))
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_with_fastapi.py"]
+    done = run_program(command, cwd=folder, timeout=4 * TIMEOUT, env={**os.environ, "RAFTLOG_NODES": "demo-shop"})
+    assert "2 passed" in done.stdout, done.stdout
+    assert int(succeed(*sell_own)) == takings + 1
 
 
 @pytest.mark.parametrize("app", ["--preload with_flask:app", "project:application"], ids=["Flask", "Django"])

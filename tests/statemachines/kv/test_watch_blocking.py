@@ -9,7 +9,7 @@ from raftlog import NOW, BlockingClient
 from statemachines.kv import Changed, KeyValue
 from statemachines.kv.watch import BlockingWatch, Watch
 from tests.support.polling import wait_until
-from tests.support.processes import serving_node
+from tests.support.processes import serving_node, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 BRIEF = timedelta(milliseconds=20)
@@ -18,6 +18,7 @@ BRIEF = timedelta(milliseconds=20)
 @pytest.fixture(scope="module")
 def address(tmp_path_factory):
     with serving_node(tmp_path_factory.mktemp("node") / "n1") as address:
+        succeed("init", address)
         yield address
 
 
