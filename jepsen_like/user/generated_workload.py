@@ -70,7 +70,7 @@ class GeneratedWorkload:
         """
         logs: list[GeneratedLog] = []
         failure = check_generated(
-            self._replicas, [f"{seed}/{number}" for number in range(LOGS_PER_SEED)], logs=logs
+            self._replicas, [f"{seed}/{number}" for number in range(LOGS_PER_SEED)], logs=logs, rotates=True
         )
         self._commands = [body for generated in logs for body in generated.commands]
         # Nothing carries over to the next seed, which may run alone or in another worker.

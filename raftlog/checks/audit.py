@@ -48,6 +48,10 @@ from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
 
+_NEW_APPLIER_EVERY = 8
+"""How many restores one applier performs. A new applier also has new context variables, but takes longer to create
+than a small state takes to restore.
+"""
 _CHANGED_OBJECT = (
     "an object that changes when it is decoded:"
     " annotate its actual class, and make its __post_init__ idempotent"
@@ -124,6 +128,9 @@ class Audit:
         self._skip_restored = skip_restored
         self._timeout = longest
         self._hashes = StateHashes()
+        self._restoring: Applier | None = None
+        """The applier of the restored replica."""
+        self._restores = 0
         self._log: Sequence[Entry] = ()
         self._view: tuple[object, bytes] | None = None
         """The view that `capture` returned before the current entry, and its serialized form at that time."""
@@ -190,7 +197,10 @@ class Audit:
 
     def _restored(self, original: Applier) -> Applier:
         """Return a replica restored from a snapshot of `original`, and check that its state and query results match."""
-        applier = self._applier(self._time_command, original.applied.index)
+        applier = self._restoring
+        if applier is None or applier.group != original.group or self._restores % _NEW_APPLIER_EVERY == 0:
+            applier = self._restoring = self._applier(self._time_command, original.applied.index)
+        self._restores += 1
         where = f"the state after entry {original.applied.index}"
         try:
             snapshot = b"".join(original.write(original.capture()))

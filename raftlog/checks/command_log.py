@@ -43,23 +43,15 @@ class CommandLog(msgspec.Struct, frozen=True):
 
     def entries(self, version: int = 1) -> Iterator[Entry]:
         """Yield the log entries, with commands as sent by clients that have this `version` of the class."""
-        for index, (start, end, time) in enumerate(self._spans(), 1):
+        for index, (start, end, time) in enumerate(self.spans(), 1):
             yield entry_of(self.commands[start:end], index, START + time, version)
 
     def place(self, index: int, ordinal: int) -> str:
         """Format a command's position in `commands`, given its entry's index and its ordinal."""
-        start, _, _ = self._span_of(index)
+        start, _, _ = list(self.spans())[index - 1]
         return f"command {start + ordinal}"
 
-    def place_of_last(self, index: int) -> str:
-        """Format the position in `commands` of an entry's last command."""
-        _, end, _ = self._span_of(index)
-        return f"command {end - 1}"
-
-    def _span_of(self, index: int) -> tuple[int, int, Micros]:
-        return next(span for entry_index, span in enumerate(self._spans(), 1) if entry_index == index)
-
-    def _spans(self) -> Iterator[tuple[int, int, Micros]]:
+    def spans(self) -> Iterator[tuple[int, int, Micros]]:
         """Yield each entry's start and end in `commands`, and its time."""
         start = index = 0
         while start < len(self.commands):
@@ -80,7 +72,7 @@ class TimedLog:
     """The entries of a `CommandLog`, interleaved with an entry for each timer that becomes due."""
 
     def __init__(self, log: CommandLog, version: int) -> None:
-        self._log = log
+        self._spans = list(log.spans())
         self.entries = list(log.entries(version))
         """The log. Only the part after the last applied entry ever changes."""
         self._original_indexes = list(range(1, len(self.entries) + 1))
@@ -117,8 +109,10 @@ class TimedLog:
     def place(self, index: int, ordinal: int) -> str:
         """Format the position of a command or timer, for messages."""
         if original_index := self._original_indexes[index - 1]:
-            return self._log.place(original_index, ordinal)
-        return f"a timer after {self._log.place_of_last(max(self._original_indexes[:index]))}"
+            start, _, _ = self._spans[original_index - 1]
+            return f"command {start + ordinal}"
+        _, end, _ = self._spans[max(self._original_indexes[:index]) - 1]
+        return f"a timer after command {end - 1}"
 
 
 def entry_of(

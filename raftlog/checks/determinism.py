@@ -198,12 +198,13 @@ def check_generated(
     *,
     max_steps: float = inf,
     logs: list[GeneratedLog] | None = None,
+    rotates: bool = False,
 ) -> tuple[Defect, CommandLog] | None:
     """Generate and check one log per seed. Return the first defect with a shrunk log that shows it, or None.
 
     The second log repeats each command many times. Later logs are skipped once the earlier ones have cost
     `max_steps` steps. A short log with many ties and a log with huge integers always follow. The log of each seed
-    is appended to `logs`.
+    is appended to `logs`. With `rotates`, the subprocesses share the replays of those logs; see `Replicas.check`.
 
     Raises:
         CannotGenerate: the arguments of a command cannot be generated.
@@ -218,18 +219,18 @@ def check_generated(
         steps += generated.steps
         if logs is not None:
             logs.append(generated)
-        if failure := _check_log(replicas, generated):
+        if failure := _check_log(replicas, generated, n if rotates else None):
             return failure
     tied_log = generate_log(machine, seeds[0], ties=True)
     return _check_log(replicas, tied_log) or _check_wide_numbers(replicas, seeds[0])
 
 
-def _check_log(replicas: Replicas, generated: GeneratedLog) -> tuple[Defect, CommandLog] | None:
+def _check_log(replicas: Replicas, generated: GeneratedLog, rotation: int | None = None) -> tuple[Defect, CommandLog] | None:
     """Check one generated log, and shrink it if it shows a defect."""
     replicas.stopped_early += generated.reached.stopped_early
     if generated.endless:
         return _timeout_defect(generated), generated.log
-    if (defect := replicas.check(generated.log, generated.queries)) is None:
+    if (defect := replicas.check(generated.log, generated.queries, rotation=rotation)) is None:
         return None
     shrunk_log = replicas.shrink(generated.log, defect)
     return replicas.check(shrunk_log, generated.queries) or defect, shrunk_log

@@ -113,10 +113,14 @@ class Replicas:
     ) -> None:
         self._stack.__exit__(kind, error, trace)
 
-    def check(self, log: CommandLog, queries: Sequence[bytes] = ()) -> Defect | None:
+    def check(
+        self, log: CommandLog, queries: Sequence[bytes] = (), *, rotation: int | None = None
+    ) -> Defect | None:
         """Audit a log, then replay it in each subprocess. Return the first defect, or None.
 
         Each subprocess replays from the start and from a snapshot. `queries` run in addition to `self.queries`.
+        A caller with many similar logs may number them with `rotation`. Then one subprocess after another replays
+        from the start, and the others only from the snapshot.
 
         Raises:
             CannotImport: a subprocess cannot import the state machine.
@@ -127,8 +131,10 @@ class Replicas:
             defect, audit, timed = self._run(log)
         self.output = "" if run is None else run.output
         self.slowest = max(self.slowest, audit.slowest)
-        for process in self._ready_processes() if defect is None else ():
-            if (defect := self._compare(process, timed, audit)) is not None:
+        for number, process in enumerate(self._ready_processes() if defect is None else ()):
+            is_due = rotation is None or rotation % len(self._processes) == number
+            defect = self._compare(process, timed, audit, whole=is_due, tail=rotation is None or not is_due)
+            if defect is not None:
                 compare_subprocesses = differs_between(self._processes, self.machine.version)
                 self._reproduce = (
                     compare_subprocesses if compare_subprocesses(log) else partial(self._audit, other=process)
@@ -194,11 +200,15 @@ class Replicas:
         defect, audit, timed = self._run(log)
         return defect if defect or other is None else self._compare(other, timed, audit)
 
-    def _compare(self, process: ReplayProcess, log: TimedLog, audit: Audit) -> Defect | None:
+    def _compare(
+        self, process: ReplayProcess, log: TimedLog, audit: Audit, *, whole: bool = True, tail: bool = True
+    ) -> Defect | None:
+        """Compare an audit with replays of the `whole` log, and of its `tail` from a snapshot."""
         process.place, entries = log.place, log.entries
-        return process.compare(entries, audit, slow=self._slow) or process.compare(
-            entries, audit, begins_with=audit.midpoint_snapshot
-        )
+        defect = process.compare(entries, audit, slow=self._slow) if whole else None
+        if defect is None and tail:
+            defect = process.compare(entries, audit, begins_with=audit.midpoint_snapshot)
+        return defect
 
     def _audit_alone(self, log: CommandLog) -> Defect | None:
         timed = TimedLog(log, self.machine.version)
