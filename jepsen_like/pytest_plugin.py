@@ -10,7 +10,7 @@ import inspect
 import os
 import sys
 from collections.abc import Generator, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from jepsen_like.user.cluster import SimulatedCluster
 
 SIMULATE = (
-    "simulate(seeds=20, machine=..., faults=(), nodes=3, shards=0, span='30s', deadline=10.0, limit='10min',"
+    "simulate(seeds=20, machine=..., faults=(), nodes=3, shards=0, span='30s', deadline='10s', limit='10min',"
     " model=None, check=None, record=None, invariant=None, machine_faults=False, slow='20ms', another_process=True):"
     " run this async test on a simulated cluster, once per seed (jepsen_like)"
 )
@@ -79,6 +79,19 @@ def pytest_configure(config: pytest.Config) -> None:
         if value is not None:
             os.environ[name] = str(value)
             config.add_cleanup(partial(_unset_env, name))
+    _offer_terminal(config)
+
+
+def _offer_terminal(config: pytest.Config) -> None:
+    """Let simulations show progress on the terminal, which pytest's capture hides from them during a test."""
+    is_captured = config.getoption("capture", "no") in ("fd", "sys")
+    is_parallel_worker = hasattr(config, "workerinput")
+    if is_captured and not is_parallel_worker and os.isatty(1) and os.environ.get("TERM", "dumb") != "dumb":
+        from jepsen_like.user.progress import captured_terminal
+
+        stack = ExitStack()
+        stack.enter_context(captured_terminal(1))
+        config.add_cleanup(stack.close)
 
 
 def pytest_collection_finish() -> None:

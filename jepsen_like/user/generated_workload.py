@@ -8,7 +8,7 @@ from random import Random
 from types import TracebackType
 from typing import Self
 
-from jepsen_like.sim.verdict import Run
+from jepsen_like.sim.verdict import Outcome, Run
 from jepsen_like.user.client import NoSingleShard, SimulatedClient
 from jepsen_like.user.user_code import Invariant
 from raftlog.checks.determinism import check_generated
@@ -83,17 +83,7 @@ class GeneratedWorkload:
             return None
         defect, log = failure
         problem = defect.problem + self._replicas.source(log, defect)
-        run = Run(
-            seed=seed,
-            tier="node",
-            outcome="failed",
-            oracle=defect.kind,
-            problem=problem,
-            trace="",
-            span=0,
-            events=0,
-        )
-        return run, defect.cause
+        return run_without_cluster(seed, defect.kind, problem), defect.cause
 
     async def workload(self, client: SimulatedClient, random: Random) -> None:
         """Make one call: either the next command of the checked logs, or a newly generated call.
@@ -118,3 +108,11 @@ class GeneratedWorkload:
                 results = await client.call_all_shards(method.without_conversion(), *arguments)
             for result in results:
                 generator.add_decoded_result(result)
+
+
+def run_without_cluster(seed: int, oracle: str = "", problem: str = "") -> Run:
+    """Return the result of a check that needed no cluster. The run has failed if `oracle` names a check."""
+    outcome: Outcome = "failed" if oracle else "passed"
+    return Run(
+        seed=seed, tier="node", outcome=outcome, oracle=oracle, problem=problem, trace="", span=0, events=0
+    )

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from random import Random
 from typing import TypeAlias
 
@@ -48,7 +49,7 @@ class PlanOptions(msgspec.Struct, frozen=True):
 
 
 def plan_options(
-    *, nodes: int, clients: int, span: str, deadline: float, faults: Faults, shards: int = 0
+    *, nodes: int, clients: int, span: timedelta | str, deadline: float, faults: Faults, shards: int = 0
 ) -> PlanOptions:
     """Validate the arguments of `simulate` that affect plans.
 

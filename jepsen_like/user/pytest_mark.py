@@ -1,6 +1,7 @@
 """Runs a test marked `@pytest.mark.simulate` once per seed, on behalf of the pytest plugin."""
 
 from collections.abc import Callable, Coroutine
+from datetime import timedelta
 from typing import Any
 
 import msgspec
@@ -15,6 +16,7 @@ from jepsen_like.user.cluster import SimulatedCluster, TestRun
 from jepsen_like.user.outcome import Failure, SimulationFailed, replay_line, seeds_are_restricted
 from jepsen_like.user.plans import missed_scheduled_faults, plan_for, plan_options
 from jepsen_like.user.probe import PROBE_BODIES
+from jepsen_like.user.progress import progress_display
 from jepsen_like.user.seeds import chosen_seeds
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload
@@ -25,6 +27,7 @@ from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.testing.determinism_guard import outside
+from raftlog.util.units import Duration, to_seconds
 
 Test = Callable[..., Coroutine[Any, Any, object]]
 
@@ -43,16 +46,16 @@ class MarkOptions(msgspec.Struct, forbid_unknown_fields=True):
     faults: Any = ()
     nodes: int = 3
     shards: int = 0
-    span: str = "30s"
-    deadline: float = 10.0
-    limit: str = "10min"
+    span: timedelta | str = "30s"
+    deadline: Duration = 10.0
+    limit: timedelta | str = "10min"
     """The virtual time after which an unfinished test fails."""
     model: Any = None
     check: Any = None
     record: Any = None
     invariant: Any = None
     machine_faults: bool = False
-    slow: str | None = "20ms"
+    slow: timedelta | str | None = "20ms"
     another_process: bool = True
 
 
@@ -78,7 +81,7 @@ def run_marked(
             nodes=mark.nodes,
             clients=1,
             span=mark.span,
-            deadline=mark.deadline,
+            deadline=to_seconds(mark.deadline),
             faults=mark.faults,
             shards=mark.shards,
         )
@@ -101,8 +104,10 @@ def run_marked(
     outcomes: dict[object, Miss | None] = {}
     unseen: list[str] = []
     seeds = chosen_seeds(mark.seeds)
-    with debug_session(outside):
+    # With `pytest -s`, a line for each marked test would get between the test's own prints.
+    with debug_session(outside), progress_display(None, uses_stderr=False) as show:
         for seed in seeds:
+            show(f"{len(runs)} of {len(seeds)} seeds")
             workload = UserWorkload(code)
             run = TestRun(plan_for(seed, planned), workload, lambda: test(**arguments), limit)
             cluster.hand_over(run)

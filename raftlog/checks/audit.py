@@ -52,6 +52,8 @@ _NEW_APPLIER_EVERY = 8
 """How many restores one applier performs. A new applier also has new context variables, but takes longer to create
 than a small state takes to restore.
 """
+_RESTORED_REPEATS = 8
+"""Once an entry has been repeated this often in a row, only every n-th further repeat gets a newly restored replica."""
 _CHANGED_OBJECT = (
     "an object that changes when it is decoded:"
     " annotate its actual class, and make its __post_init__ idempotent"
@@ -135,7 +137,7 @@ class Audit:
         self._view: tuple[object, bytes] | None = None
         """The view that `capture` returned before the current entry, and its serialized form at that time."""
         self._snapshot = b""
-        """The latest snapshot. As long as every state is hashed, this is the state before the current entry."""
+        """The latest snapshot, or b"". As long as every state is hashed, it is the state before the current entry."""
         self.midpoint_snapshot = b""
         """A snapshot from the middle of the log."""
         self.steps: list[Step] = []
@@ -173,8 +175,12 @@ class Audit:
         original = self._applier(self._check_command)
         self._check_queries(original)  # before a comparison of replicas runs the queries
         restored = None if self._skip_restored else self._restored(original)
+        repeats, payload = 0, b""
         for entry in log:
-            if restored is not None and entry.index % self._hashes.every == 0:
+            repeats, payload = repeats + 1 if entry.payload == payload else 0, entry.payload
+            if repeats > _RESTORED_REPEATS and repeats % _RESTORED_REPEATS:
+                self._snapshot = b""
+            elif restored is not None and entry.index % self._hashes.every == 0:
                 restored = self._restored(original)
             try:
                 self._check_entry(original, restored, entry)

@@ -26,6 +26,7 @@ from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.division import declares_division
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.util.units import Duration, to_seconds
 
 SLOW: Final[Micros] = 1_000_000
 """The processor time from which a command causes a `SlowCommandWarning`."""
@@ -55,7 +56,7 @@ def check_machine(
     hash_seeds: Sequence[int] = (1, 2),
     invariant: Invariant | None = None,
     times: Sequence[int] = (),
-    slow: float | None = None,
+    slow: Duration | None = None,
 ) -> None:
     """Check that a state machine is deterministic, by running commands on several replicas and comparing them.
 
@@ -94,7 +95,7 @@ def check_machine(
         hash_seeds: the hash seeds of the fresh processes; `()` skips those processes.
         invariant: called after every command with a list of one instance. It raises or returns False to fail.
         times: the log time of each command, in microseconds. Commands with equal times share an entry.
-        slow: fail if a command takes more than this many seconds, or sorts more items with each call.
+        slow: fail if a command takes longer than this, or sorts more items with each call. A number counts seconds.
 
     Example:
         def test_counter():
@@ -116,7 +117,7 @@ def check_machine(
         raise ValueError(f"{len(times)} times for {len(commands or ())} commands: give one for each")
     with debug_session():
         check_restorable(machine)
-        slow_micros = None if slow is None else round(slow * 1e6)
+        slow_micros = None if slow is None else round(to_seconds(slow) * 1e6)
         generated: list[GeneratedLog] = []
         with Replicas(
             machine,
@@ -225,7 +226,9 @@ def check_generated(
     return _check_log(replicas, tied_log) or _check_wide_numbers(replicas, seeds[0])
 
 
-def _check_log(replicas: Replicas, generated: GeneratedLog, rotation: int | None = None) -> tuple[Defect, CommandLog] | None:
+def _check_log(
+    replicas: Replicas, generated: GeneratedLog, rotation: int | None = None
+) -> tuple[Defect, CommandLog] | None:
     """Check one generated log, and shrink it if it shows a defect."""
     replicas.stopped_early += generated.reached.stopped_early
     if generated.endless:

@@ -125,7 +125,9 @@ class ReplayProcess:
 
     def start(self) -> Self:
         """Start the subprocess, which imports the state machine in the background. `close` ends it."""
-        command = (sys.executable, "-c", f"from {ReplayRequest.__module__} import main; main()")
+        # No garbage is collected: every fork would do that at the same command, and call that command slow.
+        program = f"import gc; gc.disable(); from {ReplayRequest.__module__} import main; main()"
+        command = (sys.executable, "-c", program)
         self._worker = Worker(command, hash_seed=self._hash_seed, time_zone=other_zone([])).__enter__()
         self._worker.send(self._machine)
         return self
@@ -375,7 +377,7 @@ def main() -> None:
         return
     if isinstance(make, type):
         thread_locals(make)  # fills a cache of parsed modules, which every fork would otherwise fill again
-    gc.disable()  # every fork would collect at the same command, and call that command slow
+    gc.disable()  # again, in case the user's module has enabled it
     caller.send(ReplayReply(imported=watch.values()))
     while (request := caller.receive(ReplayRequest)) is not None:
         child = os.fork()

@@ -156,6 +156,8 @@ class EffectDetector:
                 gc.enable()
 
     def _on_profile_event(self, frame: FrameType, event: str, arg: Any) -> None:
+        if event == "return" or (event == "c_return" and arg is not print):  # half of all events
+            return
         effect = effect_of(frame, event, arg) or self._effect_of_print(frame, event, arg)
         if effect is not None and not _is_exempt(frame):
             self.effect = self.effect or _describe_place(frame, *effect)

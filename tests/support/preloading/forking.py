@@ -22,7 +22,7 @@ LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_STACK, resource.RLIMIT_CORE)
 """The limits that a fork copies from the caller."""
 _MACHINES = ("statemachines.kv", "statemachines.sql", "statemachines.topics")
 _NODE = ("raftlog.cli.app", "raftlog.cli.commands.serve", "raftlog.server.http_app", *_MACHINES)
-_USERS_TEST = ("pytest", "jepsen_like.user.simulate")
+_USERS_TEST = ("pytest", "jepsen_like.user.simulate", "jepsen_like.user.seed_runner")
 IMPORTS = {
     "raftlog": (
         *_NODE,
