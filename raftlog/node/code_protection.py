@@ -7,6 +7,7 @@ from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.code.protection import why_unidentified
 from raftlog.machine.code.stored_names import differing_defaults, stored_names
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.node.conditions import Condition, Notice
 
 
@@ -20,7 +21,7 @@ class CodeProtection:
         self._gate = gate = applier.gate
         self._class = applier.class_versions.newest
         is_unnamed = gate.checks_code and RELEASE not in dict(gate.code.environment or ())
-        self._reason = why_unidentified(applier.class_versions.newest) if is_unnamed else ""
+        self._reason = why_unidentified(unwrapped_class(self._class)) if is_unnamed else ""
         self._compared: tuple[Index, Sequence[str]] = 0, ()
         """The index of the last switch with which the defaults were compared, and the fields that differ."""
 
