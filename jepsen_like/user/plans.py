@@ -20,6 +20,7 @@ from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw_faul
 from jepsen_like.sim.swarm.plans import generate_cluster_plan
 from jepsen_like.sim.verdict import Run
 from jepsen_like.util.suggestions import did_you_mean
+from raftlog import Duration, to_seconds
 from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.core.settings import Settings
@@ -49,7 +50,7 @@ class PlanOptions(msgspec.Struct, frozen=True):
 
 
 def plan_options(
-    *, nodes: int, clients: int, span: timedelta | str, deadline: float, faults: Faults, shards: int = 0
+    *, nodes: int, clients: int, span: timedelta | str, deadline: Duration, faults: Faults, shards: int = 0
 ) -> PlanOptions:
     """Validate the arguments of `simulate` that affect plans.
 
@@ -71,7 +72,7 @@ def plan_options(
         raise ValueError(
             f"a drain moves shards to a spare node: pass shards, and nodes={DEFAULT_REPLICAS + 1} or more"
         )
-    return PlanOptions(nodes, clients, micros, round(deadline * 1e6), names, values, shards)
+    return PlanOptions(nodes, clients, micros, round(to_seconds(deadline) * 1e6), names, values, shards)
 
 
 def _check_targets(fault: AnyFault, count: int) -> None:

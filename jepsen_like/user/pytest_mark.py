@@ -27,7 +27,7 @@ from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.testing.determinism_guard import outside
-from raftlog.util.units import Duration, to_seconds
+from raftlog.util.units import Duration
 
 Test = Callable[..., Coroutine[Any, Any, object]]
 
@@ -81,7 +81,7 @@ def run_marked(
             nodes=mark.nodes,
             clients=1,
             span=mark.span,
-            deadline=to_seconds(mark.deadline),
+            deadline=mark.deadline,
             faults=mark.faults,
             shards=mark.shards,
         )

@@ -22,7 +22,7 @@ from raftlog.machine.handler import handlers_of
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import outside
-from raftlog.util.units import Duration, to_seconds
+from raftlog.util.units import Duration
 
 if TYPE_CHECKING:
     from jepsen_like.user.local_replay import Actions
@@ -163,7 +163,7 @@ def simulate(
     # Validate all arguments before the first run. Without a workload, calls are generated from annotations.
     shards = shards or (1 if split_to else 0)
     options = plan_options(
-        nodes=nodes, clients=clients, span=span, deadline=to_seconds(deadline), faults=faults, shards=shards
+        nodes=nodes, clients=clients, span=span, deadline=deadline, faults=faults, shards=shards
     )
     with debug_session(outside) as session:
         check_arguments(machine, workload)

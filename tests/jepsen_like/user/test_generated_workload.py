@@ -1,20 +1,26 @@
 """`simulate` without a workload draws calls, shrinks what it finds, and keeps to its budget."""
 
 import re
+import subprocess
+import sys
 import time
+from datetime import timedelta
 from itertools import count
 from random import Random
+from typing import Any
 
 import pytest
 
 from jepsen_like import SimulationFailed, SimulationInvalid, simulate
-from jepsen_like.user import seeds
+from jepsen_like.user import generated_workload, seed_runner, seeds
 from jepsen_like.user.client import SimulatedClient
+from jepsen_like.user.outcome import MAX_SEEDS_VARIABLE, SEED_VARIABLE
 from jepsen_like.user.seeds import DEFAULT_SEEDS, SeedBudget
-from raftlog import IncompleteCheckWarning, Machine, command
+from raftlog import Context, IncompleteCheckWarning, Machine, command
 from raftlog.checks import float_rounding
 from tests.raftlog.checks import buggy_machines as m
 from tests.raftlog.checks.edge_case_machines import Shares
+from tests.support import ROOT
 
 
 @pytest.mark.medium
@@ -84,6 +90,78 @@ def test_seeds_end_with_the_time_but_the_first_is_always_run() -> None:
     budget = SeedBudget(5, None)
     assert (list(budget), budget.is_over) == (list(range(5)), False)
     assert SeedBudget(None, None).total == DEFAULT_SEEDS
+
+
+@pytest.mark.parametrize("minutes", [2, "120s", timedelta(minutes=2)])
+def test_minutes_take_any_duration(minutes: float | str | timedelta) -> None:
+    assert SeedBudget(None, minutes).seconds == 120
+
+
+class Holders(Machine):
+    """Lets two sessions in at once, which no generated log has."""
+
+    sessions: frozenset[int] = frozenset()
+
+    @command
+    def enter(self, context: Context) -> None:
+        self.sessions |= {context.session}
+
+
+@pytest.mark.slow
+def test_the_default_checks_the_logs_of_five_seeds_and_a_busy_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    checked: list[str] = []
+    monkeypatch.setattr(
+        generated_workload, "check_generated", lambda _, names, **__: checked.append(names[0])
+    )
+    report = simulate(Holders, another_process=False)
+    assert checked == ["0/0", "1/0", "2/0", "3/0", "4/0"]
+    assert len(report.runs) == 1
+    assert report.acknowledged > 100
+    assert {"crash", "partition"} <= report.faults.keys()
+    assert "the generated calls of 4 more were checked without a cluster" in report.remarks[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("workers", [1, 2])
+def test_the_default_finds_what_only_a_cluster_shows(workers: int) -> None:
+    with pytest.raises(SimulationFailed, match="seed 1 failed: invariant"):
+        simulate(
+            Holders, invariant=lambda each: len(each[0].sessions) < 2, another_process=False, workers=workers
+        )
+
+
+@pytest.mark.parametrize(
+    "variable, value, chosen, without_cluster",
+    [
+        (SEED_VARIABLE, 3, [3], []),
+        (MAX_SEEDS_VARIABLE, 1, [0], []),
+        (MAX_SEEDS_VARIABLE, 3, [0, 1, 2], [0, 2]),
+    ],
+)
+def test_a_selection_of_seeds_still_runs_a_cluster(
+    variable: str, value: int, chosen: list[int], without_cluster: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(variable, str(value))
+    budget = SeedBudget(None, None, prefers_logs=True)
+    assert (list(budget), list(budget.without_cluster)) == (chosen, without_cluster)
+
+
+@pytest.mark.parametrize("options", [{"seeds": 5}, {"minutes": 1}, {"faults": ("crash",)}, {"check": print}])
+def test_every_seed_runs_a_cluster_if_the_test_asks_for_more(
+    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(seed_runner, "gather", lambda _, __, budget, *___: budget.without_cluster)
+    assert simulate(Holders, another_process=False)
+    assert not simulate(Holders, another_process=False, **options)
+
+
+@pytest.mark.medium
+@pytest.mark.new_interpreters
+def test_a_replay_process_can_import_a_test_file_without_the_simulator() -> None:
+    program = "import sys; from jepsen_like import simulate; sys.exit('jepsen_like.sim.node' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == 0
 
 
 async def put_one(client: SimulatedClient, random: Random) -> None:

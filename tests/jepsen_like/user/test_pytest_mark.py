@@ -12,6 +12,7 @@ from tests.support import ROOT
 
 MACHINE = """
 import asyncio
+from datetime import timedelta
 import pytest
 from raftlog import Machine, command, query
 
@@ -79,7 +80,10 @@ async def test_of_another_kind():
     await asyncio.sleep(0)
 
 
-@pytest.mark.simulate(seeds=[1])
+SECOND = timedelta(seconds=1)
+
+
+@pytest.mark.simulate(seeds=[1], span=SECOND, deadline=10 * SECOND, limit=60 * SECOND, slow=SECOND)
 class TestInAClass:
     async def test_with_another_fixture(self, cluster, tmp_path):
         assert await cluster.client().call(Counter.add, 1) == 1 and tmp_path.exists()
@@ -187,6 +191,8 @@ def test_failures_show_seed_line_and_problem(tmp_path: Path) -> None:
     ):
         assert words in output, f"{words!r} is not in:\n{output}"
     assert "11 failed, 1 skipped, 1 error" in output, output
+    assert output.index("AssertionError: three") < output.index("n1 start starts"), "the cause comes first"
+    assert "not protected" not in output
 
 
 @pytest.mark.slow

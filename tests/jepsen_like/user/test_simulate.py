@@ -5,6 +5,7 @@ import random as chance
 import re
 import time
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -296,6 +297,14 @@ def test_keep_going_runs_all_seeds_and_draws_the_failed_ones(tmp_path: Path) -> 
 def test_unusable_arguments_are_refused_with_a_reason(options: dict[str, Any], words: str) -> None:
     with pytest.raises(ValueError, match=words):
         simulate(m.Counter, add, **(SHORT | options))
+
+
+@pytest.mark.medium
+def test_durations_may_be_timedeltas() -> None:
+    second = timedelta(seconds=1)
+    given = simulate(m.Counter, add, **(SHORT | {"span": second}), deadline=2 * second, slow=second)
+    plain = simulate(m.Counter, add, **(SHORT | {"span": "1s"}), deadline=2, slow="1s")
+    assert given.runs == plain.runs
 
 
 def test_a_workload_with_another_signature_is_refused() -> None:

@@ -1,6 +1,6 @@
 """`Audit` replays the log of a simulated run, and reports commands that could make replicas differ."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any
 
@@ -35,6 +35,32 @@ def test_commands_are_named_by_their_place_in_the_log() -> None:
         m.Buggy, [encode_call(m.Buggy.divide, 1)], [encode_call(m.Buggy.divide, by) for by in (2, 0)]
     )
     assert message.startswith("fault: Buggy.divide(0) (entry 2, command 1) raised ZeroDivisionError: ")
+
+
+class Tiring(Machine):
+    """Behaves differently after 20 calls, of which its snapshots know nothing."""
+
+    def __init__(self) -> None:
+        self.calls = 0
+
+    @command
+    def work(self) -> bool:
+        self.calls += 1
+        return self.calls > 20
+
+    def capture(self) -> object:
+        return None
+
+    def write(self, view: Any) -> Iterator[bytes]:
+        yield b"-"
+
+    def restore(self, chunks: Iterable[bytes], version: int) -> None:
+        list(chunks)
+
+
+def test_a_lossy_snapshot_is_found_among_repeated_entries() -> None:
+    message = audit_message(Tiring, *[[encode_call(Tiring.work)]] * 30)
+    assert message.startswith("restore: Tiring.work() (entry 21, command 0) returns True, but False")
 
 
 def test_a_violated_invariant_is_reported_with_the_command() -> None:
