@@ -26,6 +26,7 @@ from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.division import declares_division
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.util.units import Duration, to_seconds
 
 SLOW: Final[Micros] = 1_000_000
 """The processor time from which a command causes a `SlowCommandWarning`."""
@@ -55,7 +56,7 @@ def check_machine(
     hash_seeds: Sequence[int] = (1, 2),
     invariant: Invariant | None = None,
     times: Sequence[int] = (),
-    slow: float | None = None,
+    slow: Duration | None = None,
 ) -> None:
     """Check that a state machine is deterministic, by running commands on several replicas and comparing them.
 
@@ -94,7 +95,7 @@ def check_machine(
         hash_seeds: the hash seeds of the fresh processes; `()` skips those processes.
         invariant: called after every command with a list of one instance. It raises or returns False to fail.
         times: the log time of each command, in microseconds. Commands with equal times share an entry.
-        slow: fail if a command takes more than this many seconds, or sorts more items with each call.
+        slow: fail if a command takes longer than this, or sorts more items with each call. A number counts seconds.
 
     Example:
         def test_counter():
@@ -116,7 +117,7 @@ def check_machine(
         raise ValueError(f"{len(times)} times for {len(commands or ())} commands: give one for each")
     with debug_session():
         check_restorable(machine)
-        slow_micros = None if slow is None else round(slow * 1e6)
+        slow_micros = None if slow is None else round(to_seconds(slow) * 1e6)
         generated: list[GeneratedLog] = []
         with Replicas(
             machine,
@@ -198,12 +199,13 @@ def check_generated(
     *,
     max_steps: float = inf,
     logs: list[GeneratedLog] | None = None,
+    rotates: bool = False,
 ) -> tuple[Defect, CommandLog] | None:
     """Generate and check one log per seed. Return the first defect with a shrunk log that shows it, or None.
 
     The second log repeats each command many times. Later logs are skipped once the earlier ones have cost
     `max_steps` steps. A short log with many ties and a log with huge integers always follow. The log of each seed
-    is appended to `logs`.
+    is appended to `logs`. With `rotates`, the subprocesses share the replays of those logs; see `Replicas.check`.
 
     Raises:
         CannotGenerate: the arguments of a command cannot be generated.
@@ -218,18 +220,20 @@ def check_generated(
         steps += generated.steps
         if logs is not None:
             logs.append(generated)
-        if failure := _check_log(replicas, generated):
+        if failure := _check_log(replicas, generated, n if rotates else None):
             return failure
     tied_log = generate_log(machine, seeds[0], ties=True)
     return _check_log(replicas, tied_log) or _check_wide_numbers(replicas, seeds[0])
 
 
-def _check_log(replicas: Replicas, generated: GeneratedLog) -> tuple[Defect, CommandLog] | None:
+def _check_log(
+    replicas: Replicas, generated: GeneratedLog, rotation: int | None = None
+) -> tuple[Defect, CommandLog] | None:
     """Check one generated log, and shrink it if it shows a defect."""
     replicas.stopped_early += generated.reached.stopped_early
     if generated.endless:
         return _timeout_defect(generated), generated.log
-    if (defect := replicas.check(generated.log, generated.queries)) is None:
+    if (defect := replicas.check(generated.log, generated.queries, rotation=rotation)) is None:
         return None
     shrunk_log = replicas.shrink(generated.log, defect)
     return replicas.check(shrunk_log, generated.queries) or defect, shrunk_log
