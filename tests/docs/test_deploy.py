@@ -56,7 +56,7 @@ def test_a_pod_has_started_once_the_next_pod_of_an_update_may_stop(pod: str, ask
 
 def test_the_hook_of_a_pod_leaves_five_minutes_for_the_snapshot() -> None:
     pods, container = stateful_set()
-    wait = re.search(r"--wait (\d+)$", container["lifecycle"]["preStop"]["exec"]["command"][-1])
+    wait = re.search(r"--wait (\d+)s$", container["lifecycle"]["preStop"]["exec"]["command"][-1])
     assert pods["template"]["spec"]["terminationGracePeriodSeconds"] - int(wait[1]) >= 300
 
 

@@ -144,7 +144,9 @@ def test_the_guides_tests_pass_and_leave_the_developers_cluster_alone(folder, se
     sell_own = ("call", "sell", "tea", "1", "--dir", folder / "demo-shop")
     takings = int(succeed(*sell_own))
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "test_with_fastapi.py"]
-    done = run_program(command, cwd=folder, timeout=4 * TIMEOUT, env={**os.environ, "RAFTLOG_NODES": "demo-shop"})
+    done = run_program(
+        command, cwd=folder, timeout=4 * TIMEOUT, env={**os.environ, "RAFTLOG_NODES": "demo-shop"}
+    )
     assert "2 passed" in done.stdout, done.stdout
     assert int(succeed(*sell_own)) == takings + 1
 

@@ -57,7 +57,11 @@ def test_files_and_names_of_the_code_exist(page: Path) -> None:
     files = set(re.findall(rf"`((?:{folders})/[\w/.]+)`", text))
     assert [name for name in sorted(files) if not (ROOT / name).exists()] == []
     for name in sorted(set(re.findall(r"`((?:raftlog|statemachines|jepsen_like)(?:\.\w+)+)", text))):
-        if name not in ("raftlog.commands", "raftlog.spread"):  # a group of entry points, and a topic setting
+        if name not in (
+            "raftlog.commands",
+            "raftlog.spread",
+            "raftlog.result",
+        ):  # entry points, a setting, of spans
             pkgutil.resolve_name(name)
 
 

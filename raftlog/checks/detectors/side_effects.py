@@ -39,7 +39,7 @@ _LOCALE_DIRECTIVES: Final = re.compile(r"%-?[aAbBcpxX]|^[^%]*n$")
 
 T = TypeVar("T")
 
-CLOCK_ADVICE = "every node reads another time: use context.now or context.log_time"
+CLOCK_ADVICE = "every node reads another time: use context.log_time, or context.now for a datetime"
 RANDOM_ADVICE = "every node gets different random numbers: use context.random"
 _RANDOM_ADVICE_BY_MODULE: Final = {
     "uuid": "every node gets another id: use context.unique_id",

@@ -122,7 +122,7 @@ EFFECTS = [
     ("time", r"Worldly.do \(.*, line \d+\) uses time.time\(\): .* use context.log_time"),
     ("today", r"uses date.today\(\): .* use context.log_time"),
     ("chance", r"uses random.Random.choice\(\): .* use context.random"),
-    ("uuid", r"uses uuid.uuid4\(\): .* use context.random"),
+    ("uuid", r"uses uuid.uuid4\(\): .* use context.unique_id"),
     ("file", r"_noted \(.*\) uses open\(\): every node does that .* in a handler of events"),
     ("print", r"uses print\(\) with another file than sys.stdout or sys.stderr: every node does that"),
     ("environment", "uses os.environ: every node does that by itself"),

@@ -45,7 +45,7 @@ def test_help_lists_every_command_by_task(capsys: pytest.CaptureFixture[str]) ->
     listed = re.findall(r"^  ([\w-]+) ", tasks, re.MULTILINE)
     modules = {file.stem.replace("_", "-") for file in (ROOT / "raftlog/cli/commands").glob("[a-z]*.py")}
     assert sorted(listed) == sorted({*modules, *_BUNDLED_PLUGINS})
-    assert listed[:3] == ["cluster", "call", "status"]
+    assert listed[:3] == ["new", "cluster", "call"]
     assert all(section.count("\n") <= 10 for section in tasks.strip().split("\n\n"))
 
 

@@ -184,6 +184,7 @@ OFFLINE = {
     "salvage": "{files}/n1 --accept-loss {name}",
 }
 NO_EXISTING_NAME = {
+    "new",
     "cluster",
     "serve",
     "topics",

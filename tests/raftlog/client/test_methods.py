@@ -38,7 +38,7 @@ from tests.raftlog.client.fake_cluster import (
         (["127.0.0.1:7001", "127.0.0.1:99999"], "99999' .*host:port"),
         (["127.0.0.1:0"], "port 0"),
         ([("127.0.0.1", 7001)], "as one string, such as '127.0.0.1:7001'"),
-        (None, "as one string, such as '127.0.0.1:7001'"),
+        ([None], "as one string, such as '127.0.0.1:7001'"),
     ],
 )
 @pytest.mark.parametrize("kind", [Client, BlockingClient])
@@ -110,7 +110,8 @@ def test_a_client_works_inside_its_block_only() -> None:
 def test_a_client_and_its_copies_are_entered_again_on_another_loop(monkeypatch) -> None:
     dialers = []
     monkeypatch.setattr(
-        Client, "_default_dialer", lambda self: dialers.append(FakeCluster("a:1")) or dialers[-1]
+        "raftlog.client.client._default_dialer",
+        lambda tls, is_local: dialers.append(FakeCluster("a:1")) or dialers[-1],
     )
     client = Client(["a:1"], random=Random(1))
     named, hasty = client.machine(""), client.options(deadline=5.0)

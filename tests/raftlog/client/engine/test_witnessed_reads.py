@@ -58,7 +58,7 @@ async def reader_of(world, **options):
 
 
 def probed_hosts(world, client):
-    streams = client._running_router()._probes._streams
+    streams = client._running_router().probes._streams
     return [host for host in world.hosts if (each := streams.get(f"{host.name}:2")) and not each.has_ended]
 
 
@@ -83,7 +83,7 @@ async def test_clients_that_would_gain_nothing_open_no_stream(world):
             await many_trips(world, client, READS_BEFORE_WITNESSES - 1)
             await many_trips(world, client.at(Level.LEASE))
             await asyncio.sleep(IDLE_SECONDS)
-        assert not client._running_router()._probes._streams
+        assert not client._running_router().probes._streams
     async with reader_of(world, follow=False) as client:
         assert await trips(world, client) == 2
 
@@ -92,7 +92,7 @@ async def test_clients_that_would_gain_nothing_open_no_stream(world):
 async def test_a_short_program_opens_no_stream(world):
     async with client_of(world, "reader") as client:
         await many_trips(world, client, 30)
-        assert not client._running_router()._probes._streams
+        assert not client._running_router().probes._streams
 
 
 @cluster_test(**OPTIONS)
@@ -181,7 +181,7 @@ async def test_crowded_followers_decline(world):
 async def test_a_crowded_leader_makes_no_offer(world):
     leader_of(world).server.context.connections.add_port(lambda: 2048)
     async with reader_of(world) as client:
-        assert not client._running_router()._probes._streams
+        assert not client._running_router().probes._streams
 
 
 @cluster_test(nodes=5, **OPTIONS)
