@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from jepsen_like.user.cluster import SimulatedCluster
 
 SIMULATE = (
-    "simulate(seeds=20, machine=..., faults=(), nodes=3, shards=0, span='30s', deadline=10.0, limit='10min',"
+    "simulate(seeds=20, machine=..., faults=(), nodes=3, shards=0, span='30s', deadline='10s', limit='10min',"
     " model=None, check=None, record=None, invariant=None, machine_faults=False, slow='20ms', another_process=True):"
     " run this async test on a simulated cluster, once per seed (jepsen_like)"
 )
@@ -59,7 +59,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--chaos-seed",
         type=int,
         metavar="N",
-        help="the seed of `raft_cluster.chaos()`, to repeat its schedule",
+        help="the seed of `raft_cluster.chaos()` and of other random faults, to repeat them",
     )
 
 
@@ -191,19 +191,26 @@ def pytest_runtest_teardown() -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)  # the newer `wrapper` breaks every pytest that comes with pluggy 1.0
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Show the end of the nodes' logs and the timeline of faults if a test on real nodes failed."""
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
+    """Order the report of a failed test on real nodes: the cause, the timeline of faults, and the nodes' logs."""
+    fixtures = getattr(item, "funcargs", None) or {}
+    clusters: list[RaftCluster] = []
+    if call.excinfo is not None and call.when != "teardown":
+        has_own = "raft_cluster" in fixtures
+        clusters += [fixtures["raft_cluster"]] if has_own else fixtures.get("shared_raft_cluster", ())
+    if clusters and call.excinfo is not None:
+        from jepsen_like.real.system import ErrorWithLogs
+
+        if isinstance(error := call.excinfo.value, ErrorWithLogs):
+            error.logs = ""
     report: pytest.TestReport = (yield).get_result()
-    if report.when == "call" and report.failed:
-        fixtures = getattr(item, "funcargs", {})
-        for nodes in (
-            [fixtures["raft_cluster"]]
-            if "raft_cluster" in fixtures
-            else fixtures.get("shared_raft_cluster", ())
-        ):
-            report.sections.append(("what the nodes wrote", nodes.last_words()))
-            if timeline := str(nodes.timeline):
-                report.sections.append(("faults and calls", timeline))
+    for nodes in clusters if report.failed else ():
+        causes = {
+            "problems on the nodes": "\n".join(nodes._problems()),
+            "faults and calls": str(nodes.timeline),
+        }
+        report.sections[:0] = [(title, text) for title, text in causes.items() if text]
+        report.sections.append(("what the nodes wrote", nodes.last_words()))
 
 
 @pytest.hookimpl(tryfirst=True)

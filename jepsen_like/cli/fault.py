@@ -15,6 +15,7 @@ import msgspec
 from rich.text import Text
 
 from jepsen_like.cli import fault_protocol as protocol
+from jepsen_like.faults.spelling import public_name
 from jepsen_like.injection.chaos import new_seed
 from jepsen_like.injection.methods import ApplicationFaults, FaultValues
 from raftlog.cli.exit_codes import CommandFailed, Exit
@@ -32,9 +33,17 @@ _for = click.option("--for", "seconds", type=_DURATION, help="End the fault afte
 _app = click.option(
     "--app", type=str.lower, metavar="NAME", default=protocol.APPLICATION, help="The application."
 )
+_seed = click.option("--seed", type=click.IntRange(0, 1 << 62), help="Repeat the random choices.")
 
 
-@click.group("fault")
+class _FaultGroup(click.Group):
+    """The subcommands of `raftlog fault`, whose names may also have hyphens."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        return super().get_command(ctx, public_name(cmd_name))
+
+
+@click.group("fault", cls=_FaultGroup)
 def fault() -> None:
     """Start and heal faults in a local cluster.
 
@@ -86,7 +95,7 @@ def application(invocation: Invocation, name: str, directory: Path) -> None:
 
 @fault.command("chaos")
 @click.argument("faults", nargs=-1)
-@click.option("--seed", type=click.IntRange(0, 1 << 62), help="Repeat a schedule.")
+@_seed
 @click.option(
     "--interval", type=_DURATION, default="5s", show_default=True, help="The mean time between faults."
 )
@@ -107,13 +116,21 @@ def chaos(
     _run(invocation, directory, request, seconds or math.inf)
 
 
-def _add_command(method: str, *parameters: click.Parameter, is_lasting: bool = True) -> None:
+def _add_command(
+    method: str, *parameters: click.Parameter, is_lasting: bool = True, is_random: bool = False
+) -> None:
     """Add the subcommand for a fixture's method. Its arguments are positional, and its options are keywords."""
     function = getattr(FaultValues, method)
 
     @click.pass_obj
     def inject(
-        invocation: Invocation, /, directory: Path, seconds: float | None = None, app: str = "", **given: Any
+        invocation: Invocation,
+        /,
+        directory: Path,
+        seconds: float | None = None,
+        app: str = "",
+        seed: int | None = None,
+        **given: Any,
     ) -> None:
         arguments = list[object]()
         for parameter in parameters:
@@ -125,17 +142,21 @@ def _add_command(method: str, *parameters: click.Parameter, is_lasting: bool = T
             faults = function(values, *arguments, **given)
         except ValueError as error:
             raise click.UsageError(str(error)) from None
-        _run(invocation, directory, protocol.Inject(faults, is_held=seconds is not None), seconds)
+        request = protocol.Inject(
+            faults, is_held=seconds is not None, seed=new_seed() if seed is None else seed
+        )
+        _run(invocation, directory, request, seconds)
 
     defaults = signature_of(function).parameters
     for parameter in parameters:
         if isinstance(parameter, click.Option):
             parameter.default, parameter.show_default = defaults[str(parameter.name)].default, True
     summary = (inspect.getdoc(function) or "").partition("Example:")[0]
-    command = click.Command(method.replace("_", "-"), params=list(parameters), callback=inject, help=summary)
+    command = click.Command(method, params=list(parameters), callback=inject, help=summary)
     for option in (
         *[_app] * hasattr(ApplicationFaults, method),
         *[_for] * is_lasting,
+        *[_seed] * is_random,
         _directory,
         json_option,
     ):
@@ -159,16 +180,25 @@ def _add_fault_commands() -> None:
     def duration(flag: str, help: str) -> click.Option:
         return click.Option([flag], type=_DURATION, help=help)
 
+    def jitter() -> click.Option:
+        return click.Option(["--jitter"], metavar="DURATION", help="The limit of a further, random delay.")
+
     for method in ("kill", "stop", "pause", "disk_full", "disk_stall", "reject_subscribers"):
         _add_command(method, _nodes())
     for method in ("damage", "wipe"):
         _add_command(method, click.Argument(["node"], type=str.lower))
     for method in ("lose_request", "lose_response"):
         times = click.Option(["--times"], type=click.IntRange(1, 1 << 62), help="The number of calls.")
-        _add_command(method, click.Argument(["call"], default=""), times)
+        share = click.Option(
+            ["--share"], type=float, help="Lose this share of the calls instead, such as 0.1."
+        )
+        _add_command(method, click.Argument(["call"], default=""), times, share, is_random=True)
     _add_command("partition", click.Argument(["sides"], nargs=-1, required=True, type=_split))
     _add_command("one_way", *_links())
     _add_command("slow_link", *_links(), duration("--delay", "The extra time."))
+    loss = click.Option(["--loss"], type=float, help="The share of lost messages.")
+    delay = click.Option(["--delay"], metavar="DURATION", help="The time that each message takes.")
+    _add_command("squall", delay, jitter(), loss, is_random=True)
     _add_command("disk_slow", _nodes(), duration("--latency", "The extra time per sync."))
     _add_command(
         "wall_jump", _nodes(), click.Option(["--by"], metavar="[-]DURATION", help="The error of the clock.")
@@ -178,7 +208,7 @@ def _add_fault_commands() -> None:
     _add_command("compact_events", is_lasting=False)
     _add_command("cut_off")
     responses = click.Option(["--responses"], is_flag=True, help="Delay the responses instead.")
-    _add_command("delay", click.Argument(["by"], metavar="DURATION"), responses)
+    _add_command("delay", click.Argument(["by"], metavar="DURATION"), responses, jitter(), is_random=True)
     _add_command("reset_connections", is_lasting=False)
     _add_command(
         "expire_sessions", click.Option(["--during"], metavar="METHOD", help="The command."), is_lasting=False

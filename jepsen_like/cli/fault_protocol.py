@@ -15,6 +15,7 @@ class Inject(msgspec.Struct, tag=True):
     faults: tuple[FixtureFault, ...]
     is_held: bool
     """Whether the faults end when the sender closes its side of the connection. The end gets a second response."""
+    seed: int = 0
 
 
 class RunChaos(msgspec.Struct, tag=True):

@@ -187,7 +187,7 @@ class _FaultServer:
                 f"\nThe console, on any node: {'  '.join(self._cluster.http_urls)}\n"
                 "The cluster runs until Ctrl-C. From another terminal:\n"
                 f"  {program} fault partition leader --for 10s {flag}\n"
-                f"  {program} fault lose-response {flag}\n"
+                f"  {program} fault lose_response {flag}\n"
                 f"  {program} fault heal {flag}",
                 style="dim",
             ),
@@ -242,14 +242,14 @@ class _FaultServer:
         controller = self._controller
         match request:
             case protocol.Inject():
-                injection = await controller.begin(request.faults)
+                injection = await controller.begin(request.faults, request.seed)
                 return FaultResponse(done=str(injection)), partial(
                     controller.end, injection
                 ) if request.is_held else None
             case protocol.RunChaos():
-                task = await controller.start_chaos(request.kinds, request.seed, request.interval)
+                run = await controller.start_chaos(request.kinds, request.seed, request.interval)
                 return FaultResponse(done=f"chaos with seed {request.seed}"), partial(
-                    controller.stop_chaos, task
+                    controller.stop_chaos, run
                 )
             case protocol.Heal():
                 await controller.heal()

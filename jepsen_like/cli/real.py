@@ -10,6 +10,7 @@ import click
 from rich.table import Table
 
 from jepsen_like.cli.sim_options import json_option
+from jepsen_like.faults.spelling import public_name, stored_kind
 from jepsen_like.real.containers import cluster as containers
 from jepsen_like.real.faults.schedules import SCHEDULES
 from jepsen_like.real.network.namespace import NoNamespaces, check_namespace_support
@@ -25,6 +26,13 @@ from raftlog.cli.parameters import WholeDuration
 ALL = "all"
 
 
+class _ScheduleChoice(click.Choice[str]):
+    """The name of a schedule in either spelling, converted to the form that reports store."""
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return stored_kind(super().convert(public_name(value), param, ctx))
+
+
 @click.command()
 @click.option(
     "--workload",
@@ -38,7 +46,7 @@ ALL = "all"
 @click.option(
     "--schedule",
     "schedules",
-    type=click.Choice([*SCHEDULES, ALL]),
+    type=_ScheduleChoice([*map(public_name, SCHEDULES), ALL]),
     multiple=True,
     default=("kill",),
     show_default=True,

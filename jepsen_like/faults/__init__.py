@@ -1,12 +1,13 @@
 """The faults that a plan can inject: what happens to which nodes, when and for how long.
 
 Nodes are named `n1`, `n2` and so on, and clients `c1`, `c2`. `leader` stands for the leader at the start of the
-fault; without a leader, the fault is skipped. Times are microseconds of virtual time since the start of the run.
+fault; without a leader, the fault is skipped. Times count from the start of the run. Pass times and durations as
+`timedelta`s or as texts such as `"250ms"`; the fields hold microseconds, which you may pass too.
 The class names are tags in saved plans, so a renamed class must keep its tag.
 
 - `base`, `infrastructure`, `operations`, `machine_code`, `archives_and_links`: the faults, by what they affect.
 - `planned` and `fixtures`: the faults that plans can contain, and those that tests inject.
-- `text`: one-line descriptions.
+- `text`: one-line descriptions. `spelling` has the names by which users select faults.
 - `links`: the links that a network fault cuts.
 - `membership_changes`: the changes that a `MemberChange` requests.
 - `disk_fault_budget` and `quorums`: limits that keep faults within what Raft tolerates.

@@ -2,8 +2,7 @@
 
 from typing import Literal, TypeAlias
 
-from jepsen_like.faults.base import Fault
-from raftlog.core.ids import Micros
+from jepsen_like.faults.base import Fault, Span
 
 
 class StoreTrouble(Fault, frozen=True, kw_only=True):
@@ -17,7 +16,7 @@ class StoreTrouble(Fault, frozen=True, kw_only=True):
     """
 
     how: Literal["down", "full", "slow", "lost-replies", "conflicts"]
-    span: Micros
+    span: Span
 
     text = "the archive's store: {how}"
 
@@ -41,7 +40,7 @@ class RestartArchiver(Fault, frozen=True, kw_only=True):
     """
 
     number: int
-    down: Micros
+    down: Span
     new_key: bool = False
 
     @property

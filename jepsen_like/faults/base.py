@@ -1,11 +1,13 @@
 """`Fault`, the base class of all faults, and the values that every kind of fault uses."""
 
 from collections.abc import Iterator
-from typing import Final
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import msgspec
 
 from raftlog.core.ids import Micros
+from raftlog.util.units import Duration, to_seconds
 
 LEADER = "leader"
 """The name that stands for the node that leads when the fault begins."""
@@ -14,6 +16,28 @@ FOREVER: Micros = 10**15
 ALL_TIERS: Final = ("core", "node", "real")
 NODE_FIELDS = ("node", "nodes", "sides", "origin", "origins", "target", "targets")
 """The names of the fields in which a fault declares its targets."""
+_DURATION_FIELDS = frozenset(
+    [
+        "alone",
+        "at",
+        "by",
+        "delay",
+        "down",
+        "gap",
+        "helper_latency",
+        "jitter",
+        "keep_parents",
+        "latency",
+        "span",
+    ]
+)
+
+# A struct has one type for a field and its argument. With `Any`, type checkers accept a `timedelta` as the argument.
+if TYPE_CHECKING:
+    Span: TypeAlias = Micros | Any
+else:
+    Span = Micros
+"""A field that takes a `timedelta`, a text with a unit or microseconds, and holds microseconds."""
 
 
 class Skipped(Exception):
@@ -23,7 +47,12 @@ class Skipped(Exception):
 class Fault(msgspec.Struct, frozen=True, kw_only=True, tag=True, tag_field="fault"):
     """The base class of faults and operator actions. `at` is the virtual time at which the fault begins."""
 
-    at: Micros
+    at: Span
+
+    def __post_init__(self) -> None:
+        for field in _DURATION_FIELDS.intersection(self.__struct_fields__):
+            if isinstance(value := getattr(self, field), timedelta | str):
+                msgspec.structs.force_setattr(self, field, round(signed_seconds(value) * 1e6))
 
     # A subclass replaces these properties by constants, as in `layer = "disk"`.
 
@@ -61,3 +90,10 @@ def name(fault: Fault) -> str:
     """Return the kind of a fault as coverage gates and ledgers spell it, such as `crash` or `disk-full`."""
     kind = str(fault.__struct_config__.tag)
     return "".join(f"-{letter.lower()}" if letter.isupper() else letter for letter in kind)[1:]
+
+
+def signed_seconds(duration: Duration) -> float:
+    """Return the seconds of a duration, like `to_seconds`. A text may begin with a sign, as in `-1h`."""
+    if isinstance(duration, str) and (text := duration.strip()).startswith(("+", "-")):
+        return to_seconds(text[1:]) * (-1 if text[0] == "-" else 1)
+    return to_seconds(duration)

@@ -15,6 +15,7 @@ from jepsen_like.faults.infrastructure import (
     Partition,
     Pause,
     SlowLink,
+    Squall,
     Stop,
     WallJump,
     Wipe,
@@ -55,29 +56,35 @@ class CutOff(Fault, frozen=True, kw_only=True):
 
 
 class Delay(Fault, frozen=True, kw_only=True):
-    """An extra `delay` for an application's requests, or for its `responses`."""
+    """An extra `delay` for an application's requests, or for its `responses`, plus a random time of up to `jitter`."""
 
     application: str
     delay: Micros
     responses: bool = False
+    jitter: Micros = 0
 
     @property
     def text(self) -> str:
-        return (
-            f"delay the {'responses' if self.responses else 'requests'} of {{application}} by {{delay:span}}"
+        direction = "responses" if self.responses else "requests"
+        return f"delay the {direction} of {{application}} by {{delay:span}}" + (
+            " plus up to {jitter:span}" if self.jitter else ""
         )
 
 
 class LoseRequest(Fault, frozen=True, kw_only=True):
-    """The loss of an application's next requests that match `call`, or of its next writes."""
+    """The loss of an application's next requests that match `call`, or of its next writes.
+
+    With a `share`, each request that matches `call`, or each request at all, is lost with that probability instead.
+    """
 
     application: str
     call: str = ""
     times: int = 1
+    share: float = 0.0
 
     @property
     def text(self) -> str:
-        return "lose the request of " + _next_calls(self)
+        return "lose the request of " + _lost_calls(self)
 
 
 class LoseResponse(Fault, frozen=True, kw_only=True):
@@ -86,13 +93,16 @@ class LoseResponse(Fault, frozen=True, kw_only=True):
     application: str
     call: str = ""
     times: int = 1
+    share: float = 0.0
 
     @property
     def text(self) -> str:
-        return "lose the response of " + _next_calls(self)
+        return "lose the response of " + _lost_calls(self)
 
 
-def _next_calls(fault: LoseRequest | LoseResponse) -> str:
+def _lost_calls(fault: LoseRequest | LoseResponse) -> str:
+    if fault.share:
+        return f"{fault.share * 100:g}% of {{application}}'s calls" + (fault.call and " of {call}")
     times = ", {times} times" if fault.times > 1 else ""
     return "{application}'s next " + ("{call}" if fault.call else "write") + times
 
@@ -131,6 +141,7 @@ FixtureFault: TypeAlias = (
     | Partition
     | OneWay
     | SlowLink
+    | Squall
     | Drift
     | WallJump
     | DiskStall
@@ -140,3 +151,14 @@ FixtureFault: TypeAlias = (
     | FixtureOnly
 )
 """The faults that the fixtures `cluster` and `raft_cluster` have as methods."""
+
+
+def is_random(fault: FixtureFault) -> bool:
+    """Return whether a fault makes random choices, and so needs a seed."""
+    match fault:
+        case Delay():
+            return fault.jitter > 0
+        case LoseRequest() | LoseResponse():
+            return fault.share > 0
+        case _:
+            return isinstance(fault, Squall)

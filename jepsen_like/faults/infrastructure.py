@@ -2,8 +2,7 @@
 
 from typing import TypeAlias
 
-from jepsen_like.faults.base import ALL_TIERS, Fault
-from raftlog.core.ids import Micros
+from jepsen_like.faults.base import ALL_TIERS, Fault, Span
 from raftlog.testing.network import NetworkConditions
 
 # -- processes
@@ -15,11 +14,11 @@ class Crash(Fault, frozen=True, kw_only=True):
     Each unsynced sector and directory change survives or is lost at random.
 
     Example:
-        Crash(at=2_000_000, nodes=("leader", "n2"), down=500_000)
+        Crash(at="2s", nodes=("leader", "n2"), down="500ms")
     """
 
     nodes: tuple[str, ...]
-    down: Micros
+    down: Span
 
     tiers = ALL_TIERS
     text = "power loss: {nodes}"
@@ -29,7 +28,7 @@ class Kill(Fault, frozen=True, kw_only=True):
     """A SIGKILL of `nodes`, which restart after `down`. All their writes survive, synced or not."""
 
     nodes: tuple[str, ...]
-    down: Micros
+    down: Span
 
     tiers = ALL_TIERS
     text = "kill {nodes}"
@@ -39,7 +38,7 @@ class Stop(Fault, frozen=True, kw_only=True):
     """A clean shutdown of `nodes`, one at a time. The nodes restart after `down`."""
 
     nodes: tuple[str, ...]
-    down: Micros
+    down: Span
 
     tiers = ("node", "real")
     text = "stop {nodes}"
@@ -49,7 +48,7 @@ class Pause(Fault, frozen=True, kw_only=True):
     """A freeze of `nodes`, as after SIGSTOP or on a swapping host. Their clocks keep running."""
 
     nodes: tuple[str, ...]
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     text = "pause {nodes}"
@@ -59,7 +58,7 @@ class Wipe(Fault, frozen=True, kw_only=True):
     """The permanent loss of a node's disk. After `down`, the node starts empty, as a non-member at the old address."""
 
     node: str
-    down: Micros
+    down: Span
 
     tiers = ALL_TIERS
     layer = "disk"
@@ -73,11 +72,11 @@ class Partition(Fault, frozen=True, kw_only=True):
     """A network partition that blocks all messages between different sides. Nodes on no side reach every node.
 
     Example:
-        Partition(at=1_000_000, sides=(("n1",), ("n2", "n3")), span=3_000_000)
+        Partition(at="1s", sides=(("n1",), ("n2", "n3")), span="3s")
     """
 
     sides: tuple[tuple[str, ...], ...]
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "network"
@@ -89,7 +88,7 @@ class OneWay(Fault, frozen=True, kw_only=True):
 
     origins: tuple[str, ...]
     targets: tuple[str, ...]
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "network"
@@ -103,7 +102,7 @@ class Ring(Fault, frozen=True, kw_only=True):
     """
 
     nodes: tuple[str, ...]
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "network"
@@ -118,9 +117,9 @@ class IsolatedLeader(Fault, frozen=True, kw_only=True, tag="Maroon"):
     """
 
     node: str
-    alone: Micros
+    alone: Span
     stalls: bool
-    span: Micros
+    span: Span
 
     tiers = ("core",)
     layer = "network"
@@ -137,7 +136,7 @@ class Squall(Fault, frozen=True, kw_only=True):
     """
 
     weather: NetworkConditions
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "network"
@@ -149,8 +148,8 @@ class SlowLink(Fault, frozen=True, kw_only=True):
 
     origin: str
     target: str
-    delay: Micros
-    span: Micros
+    delay: Span
+    span: Span
 
     tiers = ALL_TIERS
     layer = "network"
@@ -164,7 +163,7 @@ class Hang(Fault, frozen=True, kw_only=True):
     """
 
     nodes: tuple[str, ...]
-    span: Micros
+    span: Span
 
     tiers = ("core", "node")
     text = "hang {nodes}"
@@ -181,7 +180,7 @@ class Drift(Fault, frozen=True, kw_only=True):
 
     node: str
     ppm: int
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "clock"
@@ -195,7 +194,7 @@ class WallJump(Fault, frozen=True, kw_only=True):
     """A node's wall clock is set forward or back by `by`, and not corrected."""
 
     node: str
-    by: Micros
+    by: Span
 
     tiers = ALL_TIERS
     layer = "clock"
@@ -218,7 +217,7 @@ class DiskStall(Fault, frozen=True, kw_only=True):
     """A stalled disk, on which no sync returns before `span` has passed."""
 
     node: str
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "disk"
@@ -229,8 +228,8 @@ class DiskSlow(Fault, frozen=True, kw_only=True):
     """A slow disk, on which every sync takes `latency`."""
 
     node: str
-    latency: Micros
-    span: Micros
+    latency: Span
+    span: Span
 
     tiers = ALL_TIERS
     layer = "disk"
@@ -245,7 +244,7 @@ class DiskFails(Fault, frozen=True, kw_only=True):
 
     node: str
     operation: str
-    down: Micros
+    down: Span
 
     tiers = ("node", "real")
     layer = "disk"
@@ -256,7 +255,7 @@ class DiskFull(Fault, frozen=True, kw_only=True):
     """A period in which a node's disk has no space for new files."""
 
     node: str
-    span: Micros
+    span: Span
 
     tiers = ALL_TIERS
     layer = "disk"
@@ -274,7 +273,7 @@ class Damage(Fault, frozen=True, kw_only=True):
     node: str
     how: str
     place: float
-    down: Micros
+    down: Span
 
     tiers = ALL_TIERS
     layer = "disk"
@@ -291,7 +290,7 @@ class DamageSnapshot(Fault, frozen=True, kw_only=True):
     node: str
     how: str
     place: float
-    down: Micros
+    down: Span
 
     layer = "disk"
     text = "damage a snapshot of {node}: {how}"
@@ -302,7 +301,7 @@ class Failpoint(Fault, frozen=True, kw_only=True):
 
     node: str
     arm: str
-    down: Micros
+    down: Span
 
     tiers = ("node", "real")
     text = "failpoint {arm} on {node}"

@@ -2,7 +2,7 @@
 
 from typing import Literal, TypeAlias
 
-from jepsen_like.faults.base import Fault
+from jepsen_like.faults.base import Fault, Span
 from raftlog.core.ids import Micros
 
 SwitchStep: TypeAlias = Literal["marked", "crossed", "switched"]
@@ -16,7 +16,7 @@ class ChangeClass(Fault, frozen=True, kw_only=True):
     """
 
     node: str
-    down: Micros
+    down: Span
     to: int
 
     text = "{node} runs class {to} of the machine"
@@ -25,8 +25,8 @@ class ChangeClass(Fault, frozen=True, kw_only=True):
 class Deploy(Fault, frozen=True, kw_only=True):
     """An operator restarts the nodes with a new release, `gap` apart, until that release is in force."""
 
-    gap: Micros
-    down: Micros
+    gap: Span
+    down: Span
     edits: bool = True
     """Whether the release has an edit of the classes."""
     library: str = ""
@@ -74,7 +74,7 @@ class DamageTables(Fault, frozen=True, kw_only=True):
 
     node: str
     how: Literal["flip", "lose"]
-    span: Micros
+    span: Span
 
     text = "the tables of {node} are damaged: {how}"
 
@@ -83,8 +83,8 @@ class SlowCommands(Fault, frozen=True, kw_only=True):
     """A period in which each batch of commands takes `latency` to apply on one node."""
 
     node: str
-    latency: Micros
-    span: Micros
+    latency: Span
+    span: Span
 
     text = "commands of {node} take {latency:span}"
 

@@ -2,7 +2,7 @@
 
 from typing import Literal, TypeAlias
 
-from jepsen_like.faults.base import ALL_TIERS, LEADER, Fault
+from jepsen_like.faults.base import ALL_TIERS, LEADER, Fault, Span
 from raftlog.core.ids import Micros
 from raftlog.core.versions import LEVEL, Versions
 
@@ -67,7 +67,7 @@ class Upgrade(Fault, frozen=True, kw_only=True):
     """A node's process is killed and starts after `down` with the next release."""
 
     node: str
-    down: Micros
+    down: Span
 
     tiers = ("core", "node")
     text = "upgrade {node}"
@@ -79,7 +79,7 @@ class Readdress(Fault, frozen=True, kw_only=True):
     All nodes are killed, the new addresses are written to each data directory, and the nodes restart after `down`.
     """
 
-    down: Micros
+    down: Span
 
     text = "all nodes get other addresses"
 
@@ -143,7 +143,7 @@ class Drain(Fault, frozen=True, kw_only=True):
     """An operator drains a node for `span`: the named node, or else the next node that has a placed replica."""
 
     node: str
-    span: Micros
+    span: Span
 
     text = "drain {node}"
 
@@ -151,7 +151,7 @@ class Drain(Fault, frozen=True, kw_only=True):
 class PauseMoves(Fault, frozen=True, kw_only=True):
     """An operator pauses placement, and resumes it after `span`."""
 
-    span: Micros
+    span: Span
 
     text = "pause placement"
 
@@ -159,7 +159,7 @@ class PauseMoves(Fault, frozen=True, kw_only=True):
 class SteerMoves(Fault, frozen=True, kw_only=True):
     """An operator limits the rate of moves for `span`, and meanwhile moves replicas by hand and cancels moves."""
 
-    span: Micros
+    span: Span
     moves_per_minute: int = 0
 
     text = "move replicas by hand, and cancel moves"
@@ -190,7 +190,7 @@ class MoveScenario(Fault, frozen=True, kw_only=True):
     """A script of drains and faults (`jepsen_like.sim.node.nemesis.move_scenarios`), cut off after `span`."""
 
     how: ScenarioName
-    span: Micros
+    span: Span
 
     text = "scenario {how}"
 
@@ -205,7 +205,7 @@ class Maintenance(Fault, frozen=True, kw_only=True):
     """
 
     how: MaintenanceName
-    span: Micros
+    span: Span
 
     text = "maintenance: {how}"
 

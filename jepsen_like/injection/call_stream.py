@@ -2,6 +2,11 @@
 
 The stream stays open, and pings are answered. A broken stream would only make the client retry within its session,
 so the application would notice nothing.
+
+A client also repeats its pending calls when it moves to the leader. Within a session, such a retry is recognized and
+lost too. A query or a command with an idempotency key would look like the application's own retry, which must pass.
+So such a call is lost only on a stream that the client is not leaving: a client that knows of another leader is
+redirected first, and a client that does not learns of none.
 """
 
 import reprlib
@@ -40,6 +45,12 @@ class CallStreamFilter:
         """The TTL that each pending request for a session has asked for."""
         self._lost: dict[tuple[GroupId, int], Request | None] = {}
         """The calls for which the client still expects a result. None stands for a session's renewal."""
+        self._leaders: dict[GroupId, str] = {}
+        """The other node that this stream has last named as the leader of each group, or ""."""
+        self._redirects: dict[GroupId, dict[int, Result]] = {}
+        """The redirects for the client's next frame, by call number."""
+        self._redirected = set[tuple[GroupId, bytes]]()
+        """The calls that were redirected. If a call comes back, its client stays on this stream."""
 
     def to_node(self, encoded: bytes) -> list[bytes]:
         """Return the frames that the node receives in place of a client's frame."""
@@ -79,28 +90,37 @@ class CallStreamFilter:
             for number, result in enumerate(run, first)
             if (passed := self._filter_result(frame.group, number, result)) is not None
         }
+        results |= self._redirects.pop(frame.group, {})
         # A client leaves a node that rejects its calls only when no call is in flight.
         if any(result.kind in (Kind.FAILED, Kind.UNKNOWN) for result in results.values()):
             for group, number in list(self._lost):
                 if group == frame.group:
                     del self._lost[group, number]
                     results[number] = _NO_RESPONSE
-        # On its move to the leader, the client would repeat a lost call. Without a session, that looks like a new call.
-        must_stay = any(request and request.session is None for request in self._lost.values())
+        leader = ""
+        if not self._must_stay():
+            leader = self._leaders[frame.group] = self._routes.get(frame.leader, frame.leader)
         return frames.encode_node_frame(
             replace(
                 frame,
                 replies=frames.encode_rows([(number, [result]) for number, result in results.items()]),
-                leader="" if must_stay else self._routes.get(frame.leader, frame.leader),
+                leader=leader,
                 members=tuple(self._routes.get(member, member) for member in frame.members),
                 machines=_rerouted_message(frame.machines, self._routes),
             )
         )
 
+    def _must_stay(self) -> bool:
+        """Return whether a call without a session is lost, or may be, so that the client must not move."""
+        at_risk = [*self._lost.values(), *filter(self._traffic.may_lose, self._pending.values())]
+        return any(request and request.session is None for request in at_risk)
+
     def _passes(self, group: GroupId, number: int, call: Command | Query) -> bool:
         request = None
         if call.machine == MACHINE:
             request = _request_of(group, call)
+            if self._redirect(group, number, call, request):
+                return False
             if self._traffic.passes_request(self._node, request):
                 self._pending[group, number] = request
                 return True
@@ -108,6 +128,29 @@ class CallStreamFilter:
             return True
         self._lost[group, number] = request
         return False
+
+    def _redirect(self, group: GroupId, number: int, call: Command | Query, request: Request) -> bool:
+        """Redirect a call that must not be lost on this stream, and return whether that was necessary.
+
+        The frame that replaces the call is a ping, whose response carries the redirect.
+        """
+        if (group, call.body) in self._redirected:
+            self._redirected.remove((group, call.body))
+            return False
+        leader = self._leaders.get(group)
+        if (
+            not leader
+            or request.session is not None
+            or not self._traffic.may_lose(request)
+            or self._must_stay()
+        ):
+            return False
+        self._redirected.add((group, call.body))
+        redirect = refusal(
+            Kind.FAILED, f"this node is not the leader; ask {leader}", leader=leader, retry_after=1
+        )
+        self._redirects.setdefault(group, {})[number] = redirect
+        return True
 
     def _passes_session_call(self, group: GroupId, number: int, body: bytes) -> bool:
         match _decoded(body):

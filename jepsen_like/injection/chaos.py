@@ -5,9 +5,11 @@ from random import Random
 from typing import NamedTuple
 
 from jepsen_like.faults import LEADER, FixtureFault
-from jepsen_like.injection.methods import Duration, FaultValues, micros
+from jepsen_like.faults.spelling import public_name
+from jepsen_like.injection.methods import FaultValues, micros
 from jepsen_like.util.suggestions import did_you_mean
 from raftlog.util.clock import SystemClock
+from raftlog.util.units import Duration
 
 SEED_VARIABLE = "JEPSEN_LIKE_CHAOS_SEED"
 _SEEDS = 1_000_000
@@ -15,7 +17,7 @@ _HOST_KINDS = ("kill", "stop", "pause", "disk_full", "disk_slow", "disk_stall")
 _PEER_KINDS = ("partition", "one_way", "slow_link", "wall_jump", "drift")
 """The faults that need other nodes. A single node's wrong clock would shift log time for good."""
 _APPLICATION_KINDS = ("cut_off", "delay", "lose_request", "lose_response", "reset_connections")
-_ON_REQUEST_KINDS = ("crash", "damage", "wipe")
+_ON_REQUEST_KINDS = ("crash", "damage", "wipe", "squall")
 KINDS = (*_HOST_KINDS, *_PEER_KINDS, *_APPLICATION_KINDS, *_ON_REQUEST_KINDS)
 
 
@@ -45,7 +47,7 @@ class ChaosSchedule:
         self.seed = seed
         self._interval = micros(interval) / 1e6
         self._nodes, self._applications, self._leaders = nodes, sorted(applications), leaders
-        self._kinds = [str(kind).strip().lower().replace("-", "_") for kind in kinds] or [
+        self._kinds = [public_name(str(kind)) for kind in kinds] or [
             *_HOST_KINDS,
             *(_PEER_KINDS if len(nodes) > 1 else ()),
             *(_APPLICATION_KINDS if applications else ()),
@@ -71,6 +73,8 @@ class ChaosSchedule:
         match kind:
             case "delay":
                 return values.delay(random.choice((0.05, 0.5)), responses=random.random() < 0.5)
+            case "squall":
+                return values.squall()
             case "wall_jump":
                 return values.wall_jump(node, by=random.choice((-3600, 3600)))
             case "one_way" if random.random() < 0.5:

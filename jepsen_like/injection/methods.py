@@ -2,19 +2,18 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
-from datetime import timedelta
+from contextlib import suppress
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from jepsen_like import faults
 from jepsen_like.faults import FOREVER, FixtureFault
+from jepsen_like.faults.base import signed_seconds
 from raftlog.core.ids import Micros
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
-from raftlog.util.units import parse_duration
+from raftlog.util.units import Duration
 
 H = TypeVar("H")
-Duration: TypeAlias = float | str | timedelta
-"""A number of seconds, a text such as `"250ms"`, or a `timedelta`."""
 Nodes: TypeAlias = str | Iterable[str]
 Call: TypeAlias = "Method[..., ..., Any] | str"
 """A method or its name, a part of an HTTP request such as `"PUT /kv/"`, or a Kafka request such as `"EndTxn"`."""
@@ -86,6 +85,18 @@ class ClusterFaults(ABC, Generic[H]):
                 for target in self._or_all(_names(targets))
             )
         )
+
+    def squall(self, *, delay: Duration = "1ms", jitter: Duration = "50ms", loss: float = 0.02) -> H:
+        """Make all links between nodes unreliable: each message is delayed at random, and a share is lost.
+
+        A message takes `delay` plus up to `jitter`. `loss` is a share from 0 to 1. Between real nodes, TCP sends a
+        lost message again after 200 ms.
+        """
+        if not 0 <= loss <= 1:
+            raise ValueError(f"loss must be a share from 0 to 1, such as 0.05, not {loss}")
+        low = micros(delay, may_be_zero=True)
+        weather = faults.NetworkConditions(delay=(low, low + micros(jitter, may_be_zero=True)), loss=loss)
+        return self._inject(faults.Squall(at=0, weather=weather, span=FOREVER))
 
     def disk_full(self, *nodes: str) -> H:
         """Fill the disks of nodes. If a majority is full, writes fail without effect, and reads continue."""
@@ -166,30 +177,50 @@ class ApplicationFaults(ABC, Generic[H]):
         """
         return self._inject(faults.CutOff(at=0, application=self.name))
 
-    def delay(self, by: Duration, *, responses: bool = False) -> H:
-        """Delay the application's requests, or the responses to it."""
-        return self._inject(faults.Delay(at=0, application=self.name, delay=micros(by), responses=responses))
-
-    def lose_request(self, call: Call = "", *, times: int = 1) -> H:
-        """Lose the next request that matches, by default the next write, before it reaches a node.
-
-        The caller cannot tell this fault from `lose_response`.
-        """
+    def delay(self, by: Duration, *, responses: bool = False, jitter: Duration = "0s") -> H:
+        """Delay the application's requests, or the responses to it. `jitter` adds a random time up to that limit."""
+        extra = micros(jitter, may_be_zero=True)
+        delay = micros(by, may_be_zero=extra > 0)
         return self._inject(
-            faults.LoseRequest(at=0, application=self.name, call=_name(call), times=_count(times))
+            faults.Delay(at=0, application=self.name, delay=delay, responses=responses, jitter=extra)
         )
 
-    def lose_response(self, call: Call = "", *, times: int = 1) -> H:
+    def lose_request(self, call: Call = "", *, times: int = 1, share: float | None = None) -> H:
+        """Lose the next request that matches, by default the next write, before it reaches a node.
+
+        With a `share` such as 0.1, lose that share of the matching requests until the fault ends, by default of all
+        reads and writes. The caller cannot tell this fault from `lose_response`.
+        """
+        return self._lose(faults.LoseRequest, call, times, share)
+
+    def lose_response(self, call: Call = "", *, times: int = 1, share: float | None = None) -> H:
         """Run the next request that matches, by default the next write, and lose its response.
 
-        raftlog's clients raise `CallUnknown` at their deadline. HTTP and Kafka clients see their connection close.
+        raftlog's clients raise `CallUnknown` at their deadline. They get a result only if the command has an
+        idempotency key, and an election or another fault makes them send it again. HTTP and Kafka clients see their
+        connection close. `share` works as in `lose_request`.
 
         Example:
             with app.lose_response(Bank.transfer):  # fails if the block makes no such call
                 pay_invoice(client)
         """
+        return self._lose(faults.LoseResponse, call, times, share)
+
+    def _lose(
+        self,
+        kind: type[faults.LoseRequest | faults.LoseResponse],
+        call: Call,
+        times: int,
+        share: float | None,
+    ) -> H:
+        if times < 1:
+            raise ValueError(f"times must be 1 or more, not {times}")
+        if share is not None and not 0 < share <= 1:
+            raise ValueError(f"share must be above 0 and at most 1, such as 0.1, not {share}")
+        if share is not None and times > 1:
+            raise ValueError("give either times or share: a share is lost until the fault ends")
         return self._inject(
-            faults.LoseResponse(at=0, application=self.name, call=_name(call), times=_count(times))
+            kind(at=0, application=self.name, call=_name(call), times=times, share=share or 0.0)
         )
 
     def reset_connections(self) -> H:
@@ -219,14 +250,14 @@ class FaultValues(ClusterFaults[tuple[FixtureFault, ...]], ApplicationFaults[tup
         return self._nodes
 
 
-def micros(duration: Duration, *, signed: bool = False) -> Micros:
-    """Convert a duration to microseconds. Raises ValueError if it is malformed or out of range."""
-    if isinstance(duration, str):
-        text = duration.strip()
-        seconds = parse_duration(text.lstrip("+-")) * (-1 if text.startswith("-") else 1)
-    else:
-        seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
-    if not 1 <= (abs(seconds) if signed else seconds) * 1e6 < FOREVER:
+def micros(duration: Duration, *, signed: bool = False, may_be_zero: bool = False) -> Micros:
+    """Return the microseconds of a fault's duration. Raises ValueError if it is malformed or out of range."""
+    number = duration
+    if isinstance(duration, str):  # the shell passes a bare number of seconds as text
+        with suppress(ValueError):
+            number = float(duration)
+    seconds = signed_seconds(number)
+    if not (0 if may_be_zero else 1) <= (abs(seconds) if signed else seconds) * 1e6 < FOREVER:
         raise ValueError(
             f"the duration {duration!r} is out of range: give a microsecond to 30 years, such as '200ms'"
         )
@@ -243,9 +274,3 @@ def _name(call: object) -> str:
     if not isinstance(call, str):
         raise TypeError(f"{call!r} names no call: pass a command, a query or a text, and a number as times=")
     return call.strip()
-
-
-def _count(times: int) -> int:
-    if times < 1:
-        raise ValueError(f"times must be 1 or more, not {times}")
-    return times

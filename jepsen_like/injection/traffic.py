@@ -1,10 +1,12 @@
 """`ApplicationTraffic`: decides which calls of one application are lost, and records all its calls."""
 
 import asyncio
+import math
 import re
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from random import Random
 from typing import TypeAlias
 
 from jepsen_like.faults import ExpireSessions, FixtureFault, LoseRequest, LoseResponse
@@ -59,22 +61,37 @@ class Request:
 class Loss:
     """An armed fault that waits for a matching call."""
 
-    def __init__(self, fault: LoseRequest | LoseResponse | ExpireSessions) -> None:
+    def __init__(self, fault: LoseRequest | LoseResponse | ExpireSessions, random: Random) -> None:
         self.fault = fault
+        self._random = random
         self.call = call_of(fault)
-        self.left = 1 if isinstance(fault, ExpireSessions) else fault.times
+        times, self._share = (1, 0.0) if isinstance(fault, ExpireSessions) else (fault.times, fault.share)
+        self.left = math.inf if self._share else times
+        self._spared = 0
+        """The number of matching calls that were not among the share."""
         self._has_raised = False
         self.struck = asyncio.Event()
         self.seen: dict[str, None] = {}
         """The first few different calls since the fault was armed."""
 
     def matches(self, request: Request) -> bool:
+        if not self.left:
+            return False
         if not self.call:
-            return request.is_write
+            return request.is_write or self._share > 0
         if "/" in self.call:
             end = r"(?![^/?&])" if self.call[-1].isalnum() else ""  # `/kv/a` does not select `/kv/abc`
             return re.search(re.escape(self.call) + end, request.names[0], re.IGNORECASE) is not None
         return self.call.lower() in map(str.lower, request.names)
+
+    def strike(self) -> bool:
+        """Decide whether a matching call is lost, and count that call."""
+        if self._share and self._random.random() >= self._share:
+            self._spared += 1
+            return False
+        self.left -= 1
+        self.struck.set()
+        return True
 
     async def wait(self, timeout: float) -> None:
         with suppress(TimeoutError):
@@ -83,6 +100,7 @@ class Loss:
         self.raise_if_missed()
 
     def raise_if_missed(self) -> None:
+        __tracebackhide__ = True
         if not self.struck.is_set():
             self._has_raised = True
             raise FaultMissed(f"could not {short_fault_text(self.fault)}: {self._reason}")
@@ -95,6 +113,8 @@ class Loss:
     def _reason(self) -> str:
         if not self.seen:
             return NO_CALL
+        if self._spared:
+            return f"chance has spared all {self._spared} matching calls: make more calls, or raise the share"
         verb = "was sent" if isinstance(self.fault, LoseRequest) else "has run"
         suggestion = "" if self.call in self.seen else did_you_mean(self.call, self.seen)
         return f"no such call {verb}{suggestion}; its calls were {', '.join(self.seen)}"
@@ -121,16 +141,20 @@ class ApplicationTraffic:
         self.executed_calls = 0
         self._lost_faults: list[str] = []
 
-    def arm(self, fault: LoseRequest | LoseResponse | ExpireSessions) -> Loss:
+    def arm(self, fault: LoseRequest | LoseResponse | ExpireSessions, random: Random) -> Loss:
         if isinstance(fault, ExpireSessions) and self.sessions:
             self.sessions_to_expire()  # rejects long sessions now, and not in the background
-        self._losses.append(loss := Loss(fault))
+        self._losses.append(loss := Loss(fault, random))
         return loss
 
     def disarm(self, loss: Loss) -> None:
         loss.left = 0
         if loss in self._losses:
             self._losses.remove(loss)
+
+    def may_lose(self, request: Request) -> bool:
+        """Return whether an armed loss matches a request."""
+        return any(loss.matches(request) for loss in self._losses)
 
     def passes_request(self, node: str, request: Request) -> bool:
         """Record a request, and return whether it reaches the node."""
@@ -165,9 +189,7 @@ class ApplicationTraffic:
         if (request.session, request.sequence) in lost_commands:
             return True
         for loss in request.losses:
-            if loss.left and isinstance(loss.fault, LoseRequest) != is_response and loss.matches(request):
-                loss.left -= 1
-                loss.struck.set()
+            if isinstance(loss.fault, LoseRequest) != is_response and loss.matches(request) and loss.strike():
                 if request.session is not None:
                     lost_commands.add((request.session, request.sequence))
                 return True
@@ -181,7 +203,7 @@ class ApplicationTraffic:
             raise ValueError(f"{self.name} has no session: a client opens its session with its first command")
         raise ValueError(
             f"the sessions of {self.name} would take {min(self.sessions.values()):g} s to expire: create its client "
-            f"with a session_ttl of at most {MAX_SESSION_SECONDS}, such as session_ttl=3"
+            f"with a session_ttl of at most {MAX_SESSION_SECONDS} s, such as session_ttl=timedelta(seconds=3)"
         )
 
     async def expire_sessions(self, connect: Callable[[GroupId], Client]) -> None:

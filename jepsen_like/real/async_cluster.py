@@ -5,12 +5,12 @@ from collections.abc import Generator, Sequence
 from typing import Any, Self
 
 from jepsen_like.faults import FixtureFault
-from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Duration
+from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults
 from jepsen_like.injection.targets import named_nodes
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.real.handles import ActiveFault, Application, Chaos, Endpoints, Handles
 from jepsen_like.real.raft_cluster import Given, RaftCluster
-from raftlog import Client
+from raftlog import Client, Duration
 from raftlog.machine.shard_key import ShardKey
 
 
@@ -52,7 +52,7 @@ class AsyncFault:
         """End the fault, like `ActiveFault.end`."""
         await asyncio.to_thread((await self._active()).end)
 
-    async def wait(self, timeout: float = 30.0) -> None:
+    async def wait(self, timeout: Duration = "30s") -> None:
         """Wait until a call is lost, like `ActiveFault.wait`."""
         await asyncio.to_thread((await self._active()).wait, timeout)
 

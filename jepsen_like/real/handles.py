@@ -9,62 +9,108 @@ from typing import Any, Self, TypeVar
 from urllib.parse import urlencode
 
 from jepsen_like.faults import ApplicationFault, FixtureFault, Partition
+from jepsen_like.faults.fixtures import is_random
 from jepsen_like.injection.call_names import CallNames
 from jepsen_like.injection.chaos import SEED_VARIABLE, new_seed
-from jepsen_like.injection.methods import ApplicationFaults, Duration
-from jepsen_like.injection.missed_faults import FaultWatch
+from jepsen_like.injection.methods import ApplicationFaults
+from jepsen_like.injection.missed_faults import FaultMissedWarning, FaultWatch
 from jepsen_like.injection.targets import named_nodes
 from jepsen_like.injection.traffic import NO_CALL, FaultMissed
 from jepsen_like.real.faults.controller import FaultController, Injection
 from jepsen_like.real.nodes.cluster import ProcessCluster
+from jepsen_like.real.system import HostFailed
 from jepsen_like.util.seed_options import number_from_environment, rerun_command
-from raftlog import BlockingClient, TlsFiles
+from raftlog import BlockingClient, Duration, TlsFiles, to_seconds
 from raftlog.server import load_machine
 
 T = TypeVar("T")
+_MAX_LISTED_FAULTS = 3
+
+
+def result_of(future: Future[T]) -> T:
+    """Wait for work on the cluster's event loop. An expected error is raised without that loop's frames."""
+    __tracebackhide__ = True
+    try:
+        return future.result()
+    except (HostFailed, FaultMissed) as error:
+        raise error.with_traceback(None) from error.__cause__
 
 
 class Handles:
-    """Reaches a `FaultController` from other threads."""
+    """Reaches a `FaultController` from other threads, and keeps what belongs to the current test."""
 
-    def __init__(self, controller: FaultController, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, controller: FaultController, loop: asyncio.AbstractEventLoop, seed: int | None = None
+    ) -> None:
+        """`seed` is the default for single random faults."""
         self.controller = controller
         self._loop = loop
+        self._seed = seed
         self.seeds: list[int] = []
         """The seeds that were chosen for the current test. The first determines the others."""
+        self.requested = set[str]()
+        """The applications that the current test has asked for."""
+        self._earlier_activity: dict[str, int] = {}
         self.watch = FaultWatch(self._call_names)
 
-    def next_seed(self) -> int:
+    def begin_test(self) -> None:
+        """Forget the previous test of a shared cluster."""
+        self.controller.timeline.clear()
+        self.seeds.clear()
+        self.requested.clear()
+        self._earlier_activity = self.controller.activity()
+
+    def used_applications(self) -> set[str]:
+        """Return the applications that have sent anything during the current test."""
+        activity = self.controller.activity()
+        return {name for name, count in activity.items() if count > self._earlier_activity.get(name, 0)}
+
+    def next_seed(self, default: int | None = None) -> int:
         seed = self.seeds[-1] + 1 if self.seeds else number_from_environment(SEED_VARIABLE)
-        self.seeds.append(new_seed() if seed is None else seed)
+        self.seeds.append(next(each for each in (seed, default, new_seed()) if each is not None))
         return self.seeds[-1]
+
+    def note_seed(self, seed: int) -> None:
+        """End the timeline with the command that repeats the test's random faults."""
+        again = rerun_command("--chaos-seed", SEED_VARIABLE, (self.seeds or [seed])[0])
+        self.controller.timeline.footer = f"the same schedule again: {again}"
 
     def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        __tracebackhide__ = True
+        return result_of(self.submit(work))
+
     def require_use(self, names: Collection[str], fault: str) -> None:
         """Raise `FaultMissed` if there are applications, and nothing has ever connected to any of them."""
-        if names and not any(self.controller.applications[name].was_used for name in names):
+        __tracebackhide__ = True
+        activity = self.controller.activity()
+        if names and not any(activity[name] for name in names):
             raise FaultMissed(f"could not {fault}: {NO_CALL}")
 
     def inject(self, faults: Sequence[FixtureFault]) -> "ActiveFault":
-        return ActiveFault(self, self.begin(faults).result())
+        __tracebackhide__ = True
+        return ActiveFault(self, result_of(self.begin(faults)))
 
     def begin(self, faults: Sequence[FixtureFault]) -> Future[Injection]:
         """Begin a test's faults, and watch whether they fire. Raises `FaultMissed` if they never can."""
         if faults:
             self.watch.check_possible(faults[0])
-        begun = self.submit(self.controller.begin(faults))
+        seed = 0
+        if any(map(is_random, faults)):
+            self.note_seed(seed := self.next_seed(self._seed))
+        begun = self.submit(self.controller.begin(faults, seed))
         if faults and isinstance(faults[0], ApplicationFault):
             self.watch.add(faults[0], partial(self._why_missed, faults[0].application, begun))
         return begun
 
     def _why_missed(self, application: str, begun: Future[Injection]) -> str:
-        if not begun.done() or begun.exception() is not None or (injection := begun.result()).is_checked:
+        if not begun.done() or begun.exception() is not None or (injection := begun.result()).has_raised:
             return ""
         if injection.loss is not None:
             return injection.loss.why_missed()
-        return "" if self.controller.applications[application].was_used else NO_CALL
+        return "" if application in self.used_applications() else NO_CALL
 
     def _call_names(self) -> CallNames:
         cluster = self.controller.cluster
@@ -105,21 +151,25 @@ class ActiveFault(tuple[Any, ...]):
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """End the fault. Raises `FaultMissed` if the fault was to lose a call, and the block made no such call."""
+        __tracebackhide__ = True
         self.end()
-        self._injection.is_checked = kind is None
-        if kind is None and self._injection.loss is not None:
+        if kind is not None:
+            return
+        self._injection.has_raised = True
+        if self._injection.loss is not None:
             self._injection.loss.raise_if_missed()
-        if kind is None and isinstance(fault := self._injection.faults[0], ApplicationFault):
+        if isinstance(fault := self._injection.faults[0], ApplicationFault):
             self._handles.require_use([fault.application], str(self._injection))
+        self._injection.has_raised = False
 
     def end(self) -> None:
         """End the fault, unless it has ended, and wait until its nodes respond again."""
-        self._handles.submit(self._handles.controller.end(self._injection)).result()
+        self._handles.run(self._handles.controller.end(self._injection))
 
-    def wait(self, timeout: float = 30.0) -> None:
-        """Wait until a call is lost, if the fault is to lose one. Raises `FaultMissed` after `timeout` seconds."""
+    def wait(self, timeout: Duration = "30s") -> None:
+        """Wait until a call is lost, if the fault is to lose one. Raises `FaultMissed` after `timeout`."""
         if self._injection.loss is not None:
-            self._handles.submit(self._injection.loss.wait(timeout)).result()
+            self._handles.run(self._injection.loss.wait(to_seconds(timeout)))
 
 
 class Chaos:
@@ -135,11 +185,8 @@ class Chaos:
     def __enter__(self) -> Self:
         self._was_entered = True
         controller = self._handles.controller
-        self._task = self._handles.submit(
-            controller.start_chaos(self._kinds, self.seed, self._interval)
-        ).result()
-        again = rerun_command("--chaos-seed", SEED_VARIABLE, (self._handles.seeds or [self.seed])[0])
-        controller.timeline.footer = f"the same schedule again: {again}"
+        self._run = self._handles.run(controller.start_chaos(self._kinds, self.seed, self._interval))
+        self._handles.note_seed(self.seed)
         if not controller.applications:
             controller.timeline.footer += (
                 "\nto see the calls too, connect through `raft_cluster.application()`"
@@ -147,12 +194,36 @@ class Chaos:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        controller = self._handles.controller
+        __tracebackhide__ = True
+        handles, controller = self._handles, self._handles.controller
         if error is not None:
             error.add_note(controller.timeline.footer)
-        self._handles.submit(controller.stop_chaos(self._task)).result()
+        handles.run(controller.stop_chaos(self._run))
         if error is None:
-            self._handles.require_use(controller.applications, "disturb the application")
+            own = handles.requested | handles.used_applications()
+            handles.require_use(own, "disturb the application")
+            if reason := self._why_idle(has_application=bool(own)):
+                warnings.warn(
+                    f"no fault of chaos() has touched a call: {reason}", FaultMissedWarning, stacklevel=2
+                )
+
+    def _why_idle(self, *, has_application: bool) -> str:
+        """Return why the faults have affected no call, or "" if they have or may have."""
+        injections = self._run.injections
+        if any(injection.met_traffic for injection in injections):
+            return ""
+        # Without an application, the calls go straight to the nodes, where the fixture does not see them.
+        if not has_application and not all(
+            isinstance(each.faults[0], ApplicationFault) for each in injections
+        ):
+            return ""
+        listed = ", ".join(
+            f'"{text}"' for text in list(dict.fromkeys(map(str, injections)))[:_MAX_LISTED_FAULTS]
+        )
+        return (
+            f"no application made a matching call during {listed}. Call through the addresses of "
+            "`raft_cluster.application()`, and run the block for longer"
+        )
 
     def __del__(self) -> None:
         if not self._was_entered:
@@ -256,11 +327,11 @@ class Application(ApplicationFaults[ActiveFault], BlockingEndpoints):
 
     def __init__(self, handles: Handles, name: str) -> None:
         controller = handles.controller
-        super().__init__(
-            controller.cluster, handles.submit(controller.application(name)).result().routes, name
-        )
+        super().__init__(controller.cluster, handles.run(controller.application(name)).routes, name)
         self.name = name
+        handles.requested.add(name)
         self._handles = handles
 
     def _inject(self, *faults: FixtureFault) -> ActiveFault:
+        __tracebackhide__ = True
         return self._handles.inject(faults)

@@ -20,13 +20,18 @@ from typing import Any, Literal, TypeAlias, TypeVar
 import msgspec
 
 from jepsen_like.faults import FixtureFault
-from jepsen_like.injection.methods import ClusterFaults, Duration, micros
+from jepsen_like.injection.methods import ClusterFaults, micros
 from jepsen_like.injection.missed_faults import report_misses
 from jepsen_like.injection.timeline import Timeline
-from jepsen_like.injection.unseen_exceptions import UnseenException, UnseenExceptions, warn_unseen
+from jepsen_like.injection.unseen_exceptions import (
+    UnseenException,
+    UnseenExceptions,
+    describe_unseen,
+    warn_unseen,
+)
 from jepsen_like.real.faults.controller import HEAL_SECONDS, FaultController
 from jepsen_like.real.faults.node_names import NodeNames
-from jepsen_like.real.handles import ActiveFault, Application, BlockingEndpoints, Chaos, Handles
+from jepsen_like.real.handles import ActiveFault, Application, BlockingEndpoints, Chaos, Handles, result_of
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.coordinator import LabCoordinator
@@ -34,9 +39,11 @@ from jepsen_like.real.nodes.credentials import Credentials, Roles
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.outside_calls import serve_outside_calls
 from jepsen_like.real.runs.log_check import differences, read_logs
+from jepsen_like.real.state_check import compare_states
+from jepsen_like.real.system import ErrorWithLogs, HostFailed
 from jepsen_like.util.coverage_support import measuring_nodes
 from jepsen_like.util.suggestions import check_option_names, did_you_mean
-from raftlog import StateMachine
+from raftlog import Duration, StateMachine
 from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import known_handlers
 from raftlog.checks.debugging import show_output
@@ -44,9 +51,10 @@ from raftlog.core.group_list import MAX_SHARDS
 from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
 from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable
+from raftlog.node.conditions import Problem
 from raftlog.server import BadMachine, load_machine
 from raftlog.util.annotations import signature_of
-from raftlog.util.clock import SystemClock, keep_time_running
+from raftlog.util.clock import keep_time_running
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
 
 T = TypeVar("T")
@@ -57,10 +65,14 @@ Given: TypeAlias = type[StateMachine] | str
 
 _DISKS = ("local", "volatile", "unsynced")
 _EXCEPTIONS_FILE = "unseen-exceptions.jsonl"
+_REMEDY = (
+    "Commands must be deterministic: they may not read a clock, randomness or anything else outside the state, and "
+    "queries may change nothing. `jepsen_like.simulate` finds the line; see `raftlog docs mistakes`."
+)
 
 
-class NotEqual(AssertionError):
-    """Two nodes hold different committed entries. The message names the index and includes each node's log output."""
+class NotEqual(ErrorWithLogs, AssertionError):
+    """Two nodes hold different states or committed entries. The message names the attributes, or the index."""
 
 
 class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
@@ -79,19 +91,26 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     """
 
     def __init__(
-        self, cluster: ProcessCluster, directory: Path, loop: asyncio.AbstractEventLoop, first: str = ""
+        self,
+        cluster: ProcessCluster,
+        directory: Path,
+        loop: asyncio.AbstractEventLoop,
+        first: str = "",
+        seed: int | None = None,
     ) -> None:
         """Wrap a `cluster` that was entered on `loop`, an event loop that runs in another thread.
 
-        `first` names the state machine that `leader` refers to, by default the state machine of group 0.
+        `first` names the state machine that `leader` refers to, by default the state machine of group 0. `seed` is
+        the option of `raft_cluster`.
         """
         super().__init__(cluster)
         self._loop = loop
         self._names = NodeNames(cluster, first)
         self._faults = FaultController(cluster, self._names)
-        self._handles = Handles(self._faults, loop)
+        self._handles = Handles(self._faults, loop, seed)
         self._is_split = False
         self._unseen = UnseenExceptions()
+        self._unreported: list[str] = []
         self._shown_bytes = 0
         self.directory = directory
         """The directory that holds each node's data directory (`n1`) and log file (`n1.log`)."""
@@ -236,7 +255,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
 
         Args:
             faults: the names of the methods to use, such as `"kill"` or `"lose_response"`. By default, all that keep
-                the nodes' files, including those of the applications that exist already.
+                the nodes' files except `squall`, including those of the applications that exist already.
             seed: selects the schedule. By default the value of `--chaos-seed`, or else a random number.
             interval: the mean time from one fault to the next.
         """
@@ -271,6 +290,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         return self._faults.timeline
 
     def _inject(self, *faults: FixtureFault) -> ActiveFault:
+        __tracebackhide__ = True
         return self._handles.inject(faults)
 
     def _members(self) -> Sequence[str]:
@@ -279,21 +299,34 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     # -- checks
 
     def check(self) -> None:
-        """Heal the cluster, wait for the handlers and the nodes to catch up, stop the nodes, and compare their logs.
+        """Heal the cluster, wait for the handlers and the nodes to catch up, and compare their states and their logs.
 
-        Call this method last in a test, because all nodes stay down until the next `heal`. Faults that never
+        Call this method last in a test, because it stops all nodes until the next `heal`. Faults that never
         fired cause a `FaultMissedWarning`, and exceptions that no caller saw an `UnseenExceptionWarning`.
 
         Raises:
             FaultMissed: a fault names a call that the cluster does not have.
-            HostFailed: the cluster does not heal, a handler has events left after two minutes, or the nodes do not
-                converge within 30 seconds.
-            NotEqual: two logs hold different entries at the same committed index.
+            HostFailed: the cluster does not heal, a handler has events left after two minutes, a state cannot be
+                compared, or the nodes do not converge within 30 seconds.
+            NotEqual: two replicas have different states, or had until the nodes repaired that, or two logs hold
+                different entries at the same committed index. The nodes keep running if their states differ.
         """
         __tracebackhide__ = True
-        mismatches = self._wait(self._check())
-        if mismatches:
-            raise NotEqual("\n".join((*mismatches, f"the logs are in {self.directory}", self.last_words())))
+        self._wait(self._settle())
+        differences, omissions = self._wait(compare_states(self._cluster))
+        if differences:
+            raise NotEqual(
+                "\n".join(("the nodes' states differ:", *differences, *omissions, _REMEDY)),
+                logs=self.last_words(),
+            )
+        if omissions:
+            raise HostFailed(
+                "\n".join(("the nodes' states could not be compared:", *omissions)), logs=self.last_words()
+            )
+        if mismatches := self._wait(self._compare_logs()):
+            raise NotEqual(
+                "\n".join((*mismatches, f"the logs are in {self.directory}")), logs=self.last_words()
+            )
         self._report()
 
     def _report(self) -> None:
@@ -304,15 +337,35 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
             show_output(file.read().decode(errors="replace").rstrip(), "on the nodes")
             self._shown_bytes = file.tell()
         outcomes = self._handles.watch.pop_outcomes(has_new_code=self._faults.is_upgraded)
+        texts, self._unreported = self._unseen_texts(), []
+        warn_unseen(texts, stacklevel=4)
+        report_misses(outcomes.values())
+
+    def _unseen_texts(self) -> list[str]:
+        """Return a description of each exception that no caller has seen, and that has caused no warning yet."""
         with suppress(FileNotFoundError):
             *lines, _unfinished = (self.directory / _EXCEPTIONS_FILE).read_bytes().split(b"\n")
             for line in lines:
                 self._unseen.add(msgspec.json.decode(line, type=UnseenException))
-        texts = [exception.text for exception in self._unseen.pop_new()]
+        self._unreported += (exception.text for exception in self._unseen.pop_new())
         for proxies in list(self._faults.applications.values()):
-            texts += proxies.traffic.pop_lost_faults()
-        warn_unseen(texts, stacklevel=4)
-        report_misses(outcomes.values())
+            self._unreported += proxies.traffic.pop_lost_faults()
+        return self._unreported
+
+    def _problems(self) -> list[str]:
+        """Return what has gone wrong on the nodes, which may be the cause of a failed test."""
+        problems = [describe_unseen(self._unseen_texts())]
+        for host in self._cluster.members:
+            if host.exit_code is not None:
+                last_line = host.last_words().rstrip().rpartition("\n")[2]
+                problems.append(f"{host.name} has exited by itself with code {host.exit_code}: {last_line}")
+        nodes_by_sentence: dict[str, dict[str, None]] = {}
+        for name, status in self._wait(self._cluster.statuses()).items():
+            for condition in status.conditions:
+                if condition.name in set(Problem):
+                    nodes_by_sentence.setdefault(condition.sentence, {})[name] = None
+        problems += (f"{', '.join(names)}: {sentence}" for sentence, names in nodes_by_sentence.items())
+        return list(filter(None, problems))
 
     def last_words(self) -> str:
         """Return the end of each node's log file."""
@@ -322,6 +375,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     # -- in the event loop's thread
 
     def _wait(self, work: Coroutine[Any, Any, T]) -> T:
+        __tracebackhide__ = True
         return _wait(self._loop, work)
 
     async def _are_handlers_idle(self) -> bool:
@@ -333,12 +387,15 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
             for each in known_handlers(statuses)
         )
 
-    async def _check(self) -> Sequence[str]:
+    async def _settle(self) -> None:
         await self._faults.heal()
         await self._cluster.wait_until_balanced()
         await self._cluster.until(
             "the handlers have handled all events", self._are_handlers_idle, HEAL_SECONDS
         )
+
+    async def _compare_logs(self) -> Sequence[str]:
+        """Stop the nodes once they have caught up, and return the differences between their logs."""
         await self._cluster.settled()
         stored = {host.name: await read_logs(host.directory) for host in self._cluster.members}
         mismatches: list[str] = []
@@ -374,7 +431,7 @@ def raft_cluster(
             a value for `raftlog serve --machine`, such as `module:Class` or `archive=sql`.
         nodes: the number of nodes, at least 1.
         disk: with `volatile`, a killed node loses its unsynced writes.
-        seed: the seed of the network's random delays.
+        seed: the seed of `squall`, of jitter and of shares of lost calls. By default a random number.
         http: whether the nodes also serve HTTP, at `RaftCluster.http_urls`.
         shards: the number of shards of the first state machine, or the numbers by the state machines' names.
         replicas: the number of nodes that store the state machine or each of its shards, given like `shards`. By
@@ -409,7 +466,6 @@ def raft_cluster(
     placed = [name for name in specs if name in shards or name in replicas]
     unplaced = {name: spec for name, spec in specs.items() if name not in placed}
     unplaced = unplaced or _specs_by_name([LabCoordinator])
-    seed = SystemClock().entropy() if seed is None else seed
     with (
         serve_outside_calls(outside) as outside_socket,
         measuring_nodes(directory / "coverage") as coverage,
@@ -418,7 +474,7 @@ def raft_cluster(
         cluster = ProcessCluster(
             directory,
             next(iter(unplaced.values())),
-            random=Random(seed),
+            random=Random(0),  # each random fault sets its own seed
             nodes=nodes,
             disk=disk,
             direct=direct,
@@ -449,7 +505,7 @@ def raft_cluster(
                 _wait(
                     loop, cluster.add_placed(flag, shards=shards.get(name, 0), replicas=replicas.get(name, 0))
                 )
-            blocking = RaftCluster(cluster, directory, loop, next(iter(specs)))
+            blocking = RaftCluster(cluster, directory, loop, next(iter(specs)), seed)
             try:
                 yield blocking
             finally:
@@ -514,7 +570,8 @@ async def _all_have_leaders(cluster: ProcessCluster, count: int) -> bool:
 
 
 def _wait(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
-    return asyncio.run_coroutine_threadsafe(work, loop).result()
+    __tracebackhide__ = True
+    return result_of(asyncio.run_coroutine_threadsafe(work, loop))
 
 
 def node_environment() -> dict[str, str]:
@@ -587,8 +644,7 @@ class SharedClusters:
                 for name in cluster.removed:
                     cluster.add_node(name)
                 self._running.append((options, cluster))
-            cluster.timeline.clear()
-            cluster._handles.seeds.clear()
+            cluster._handles.begin_test()
 
     def report(self) -> None:
         """Report the unseen exceptions and the missed faults of the test that has just ended."""

@@ -21,7 +21,21 @@ DEADLINE = 3.0
 """The seconds after which a client gives up on a call and treats the outcome as unknown."""
 
 
-class HostFailed(Exception):
+class ErrorWithLogs(Exception):
+    """An error whose text is its cause, followed by the end of the nodes' logs.
+
+    The pytest plugin removes `logs`, in order to show the timeline of faults in between.
+    """
+
+    def __init__(self, *args: object, logs: str = "") -> None:
+        super().__init__(*args)
+        self.logs = logs
+
+    def __str__(self) -> str:
+        return "\n".join(filter(None, (super().__str__(), self.logs)))
+
+
+class HostFailed(ErrorWithLogs):
     """A node is not running, or failed to do what the test asked.
 
     The message gives the reason or the node's log output.

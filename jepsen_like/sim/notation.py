@@ -6,6 +6,7 @@ the other functions parse text.
 
 import re
 from collections.abc import Sequence
+from datetime import timedelta
 
 from jepsen_like.faults.text import span_text as span_text
 from jepsen_like.sim.disk_image import Write
@@ -32,7 +33,7 @@ from raftlog.core.message import (
 )
 from raftlog.core.persistent_state import HardState
 from raftlog.core.versions import Versions
-from raftlog.util.units import parse_duration
+from raftlog.util.units import to_seconds
 
 KINDS: dict[str, type[Message]] = {
     "pre-vote": PreVoteRequest,
@@ -84,9 +85,10 @@ def position(text: str) -> EntryId:
     return EntryId(int(term), int(index))
 
 
-def span(text: str) -> Micros:
-    """Parse a duration such as `250ms`, `1.5s` or `10min` into microseconds."""
-    return round(parse_duration(str(text), unit=None) * 1_000_000)  # a number is what people try first
+def span(text: timedelta | str) -> Micros:
+    """Convert a `timedelta`, or a text such as `250ms`, `1.5s` or `10min`, into microseconds."""
+    duration = text if isinstance(text, timedelta) else str(text)  # a number is what people try first
+    return round(to_seconds(duration) * 1_000_000)
 
 
 # -- memberships and entries

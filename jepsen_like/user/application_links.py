@@ -4,12 +4,13 @@ from collections.abc import Callable
 from itertools import product
 from typing import Any
 
+from jepsen_like.faults import Delay
 from jepsen_like.injection.call_stream import CallStreamFilter
 from jepsen_like.injection.traffic import ApplicationTraffic
 from jepsen_like.sim.node.clients.callers import addresses
 from jepsen_like.sim.node.world import World
 from raftlog.client import Client
-from raftlog.core.ids import GroupId, Micros
+from raftlog.core.ids import GroupId
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.network import host_of
 from raftlog.transport.client.link import Link, Purpose
@@ -25,12 +26,12 @@ class ApplicationLinks:
         self._machine = machine
         self._dialers: dict[str, SimDialer] = {}
         self._cuts = 0
-        self._delays = {False: 0, True: 0}
-        """The extra delay of requests (False) and of responses (True)."""
+        self._delays: list[Delay] = []
+        self._random = world.random_for(f"jitter/{traffic.name}")
 
     def client(self, **options: Any) -> Client:
         host = self._new_host()
-        dialer = self._dialers[host] = _FilteringDialer(self._world, host, self.traffic)
+        dialer = self._dialers[host] = _FilteringDialer(self._world, host, self.traffic, self._apply_jitter)
         self._apply()
         defaults = {"machine": self._machine, "deadline": self._world.plan.workload.deadline / 1e6}
         return self._client(host, dialer, defaults | options)
@@ -57,15 +58,16 @@ class ApplicationLinks:
 
         return undo
 
-    def delay(self, delay: Micros, *, responses: bool) -> Callable[[], None]:
+    def delay(self, fault: Delay) -> Callable[[], None]:
         """Delay one direction, and return the function that ends this delay."""
+        self._delays.append(fault)
+        self._apply()
 
-        def add(amount: Micros) -> None:
-            self._delays[responses] += amount
+        def undo() -> None:
+            self._delays.remove(fault)
             self._apply()
 
-        add(delay)
-        return lambda: add(-delay)
+        return undo
 
     def reset(self, *, only_blocked: bool = False) -> None:
         for dialer in self._dialers.values():
@@ -86,27 +88,38 @@ class ApplicationLinks:
         for client, node in product(self._dialers, self._world.hosts):
             for link, is_response in (((client, node.name), False), ((node.name, client), True)):
                 (network.cut if self._cuts else network.restore)(*link)
-                network.slow(*link, self._delays[is_response])
+                delays = [each for each in self._delays if each.responses == is_response]
+                network.slow(*link, sum(each.delay + self._random.randint(0, each.jitter) for each in delays))
+
+    def _apply_jitter(self) -> None:
+        """Generate new delays for the next frames."""
+        if any(each.jitter for each in self._delays):
+            self._apply()
 
 
 class _FilteringDialer(SimDialer):
-    def __init__(self, world: World, host: str, traffic: ApplicationTraffic) -> None:
+    def __init__(
+        self, world: World, host: str, traffic: ApplicationTraffic, on_send: Callable[[], None]
+    ) -> None:
         super().__init__(world.network, host)
         self._traffic = traffic
+        self._on_send = on_send
 
     async def dial(self, address: str, purpose: Purpose = Purpose.CALLS) -> Link:
         link = await super().dial(address, purpose)
         if purpose is Purpose.EVENTS:
             return link
-        return _FilteredLink(link, CallStreamFilter(self._traffic, host_of(address), {}))
+        return _FilteredLink(link, CallStreamFilter(self._traffic, host_of(address), {}), self._on_send)
 
 
 class _FilteredLink:
-    def __init__(self, link: Link, filter: CallStreamFilter) -> None:
+    def __init__(self, link: Link, filter: CallStreamFilter, on_send: Callable[[], None]) -> None:
         self._link = link
         self._filter = filter
+        self._on_send = on_send
 
     async def send(self, frame: bytes) -> None:
+        self._on_send()
         for part in self._filter.to_node(frame):
             await self._link.send(part)
 

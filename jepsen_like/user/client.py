@@ -12,6 +12,7 @@ import msgspec
 from jepsen_like.check import History
 from jepsen_like.check.values import frozen
 from jepsen_like.sim.node.clients.callers import Caller
+from raftlog import Duration, to_seconds
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.formatting import short_repr
 from raftlog.client import Client
@@ -92,9 +93,9 @@ class SimulatedClient:
         """Virtual seconds since the run began."""
         return asyncio.get_running_loop().time()
 
-    async def sleep(self, seconds: float) -> None:
-        """Sleep for `seconds` of virtual time."""
-        await asyncio.sleep(seconds)
+    async def sleep(self, seconds: Duration) -> None:
+        """Sleep in virtual time, for a duration such as `"250ms"`, a `timedelta` or a number of seconds."""
+        await asyncio.sleep(to_seconds(seconds))
 
     async def raw(self) -> Client:
         """Return the underlying raftlog client, for pipelining and other read levels. Its calls are not recorded."""

@@ -11,7 +11,7 @@ from typing import Any
 
 from jepsen_like.faults import LEADER, ApplicationFault, Crash, FixtureFault, Kill, OneWay, Partition, Pause
 from jepsen_like.injection.chaos import ChaosSchedule
-from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, Duration, micros
+from jepsen_like.injection.methods import ApplicationFaults, ClusterFaults, micros
 from jepsen_like.injection.targets import named_nodes, resolved
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.sim.node.clients.callers import Caller, addresses, run_client_process
@@ -25,6 +25,7 @@ from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import check_split
 from jepsen_like.user.user_workload import UserWorkload, machines_of
 from jepsen_like.util.suggestions import did_you_mean
+from raftlog import Duration, to_seconds
 from raftlog.client import Client
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
@@ -120,9 +121,9 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
         """A `random.Random` derived from the seed, for the test's own random choices."""
         return self._run.random
 
-    async def sleep(self, seconds: float) -> None:
-        """Sleep for `seconds` of virtual time."""
-        await asyncio.sleep(seconds)
+    async def sleep(self, seconds: Duration) -> None:
+        """Sleep in virtual time, for a duration such as `"250ms"`, a `timedelta` or a number of seconds."""
+        await asyncio.sleep(to_seconds(seconds))
 
     async def advance_time(self, by: Duration) -> None:
         """Move the cluster's time forward, and wait for the timers that become due, like `RaftCluster.advance_time`.
@@ -133,13 +134,13 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
         self.timeline.note(f"advance the time by {by}")
         await self._run.injector.advance_time(duration)
 
-    async def leader(self, timeout: float = 60.0, *, shard: int | None = None) -> str:
+    async def leader(self, timeout: Duration = "60s", *, shard: int | None = None) -> str:
         """Wait for a leader, and return its name. A sharded state machine needs the number of a `shard`.
 
         Raises:
-            TimeoutError: there was no leader within `timeout` virtual seconds.
+            TimeoutError: there was no leader within `timeout` of virtual time.
         """
-        async with asyncio.timeout(timeout):
+        async with asyncio.timeout(to_seconds(timeout)):
             while True:
                 if (host := self._world.leader(self._group(shard))) is not None:
                     return host.name

@@ -25,6 +25,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.application_links import ApplicationLinks
 from jepsen_like.user.user_workload import UserWorkload
+from raftlog import Duration, to_seconds
 from raftlog.admin.redundancy import NoSuchNode, wait_for_verdict
 from raftlog.core.deployment import Stage
 from raftlog.core.ids import Micros
@@ -92,10 +93,10 @@ class SimulatedFault(str):
         self._injector.end(self)
         return self
 
-    async def wait(self, timeout: float = 30.0) -> None:
-        """Wait until a call is lost, if the fault is to lose one. Raises `FaultMissed` after `timeout` seconds."""
+    async def wait(self, timeout: Duration = "30s") -> None:
+        """Wait until a call is lost, if the fault is to lose one. Raises `FaultMissed` after `timeout`."""
         if self._loss is not None:
-            await self._loss.wait(timeout)
+            await self._loss.wait(to_seconds(timeout))
 
     async def _wait_for_steps(self) -> None:
         if self._work is not None:
@@ -135,6 +136,7 @@ class Injector:
         """The tasks that last as long as their fault."""
         self._destroying = asyncio.Lock()
         self._class_index = 0
+        self._random = world.random_for("lost calls")
 
     def application(self, name: str) -> ApplicationLinks:
         if name not in self.applications:
@@ -297,7 +299,7 @@ class Injector:
             case faults.CutOff():
                 return links.cut_off()
             case faults.Delay():
-                return links.delay(fault.delay, responses=fault.responses)
+                return links.delay(fault)
             case faults.ResetConnections():
                 links.reset()
                 return None
@@ -306,7 +308,7 @@ class Injector:
                 self._then(handle, partial(links.traffic.expire_sessions, links.unaffected_client))
                 return None
             case _:
-                loss = handle._loss = links.traffic.arm(fault)
+                loss = handle._loss = links.traffic.arm(fault, self._random)
                 if isinstance(fault, faults.ExpireSessions):
                     _ = self._start_task(partial(_expire_after, loss, links), self._watchers)
                 return partial(links.traffic.disarm, loss)

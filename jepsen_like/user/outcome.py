@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from jepsen_like.faults.spelling import missing_faults
 from jepsen_like.sim.invariants.catalog import with_meaning
 from jepsen_like.sim.verdict import Run
 from jepsen_like.util.seed_options import number_from_environment, rerun_command
@@ -81,8 +82,7 @@ class Report:
         """The reasons why the runs are inconclusive even if none failed. Empty if the runs are conclusive."""
         reasons = [
             f"no {kind} was carried out in {len(self.runs)} runs"
-            for kind in self.wanted
-            if not self.faults[kind]
+            for kind in missing_faults(self.wanted, self.faults)
         ]
         idle_seeds = [run.seed for run in self.runs if run.outcome == "invalid"]
         if len(idle_seeds) * 2 > len(self.runs):

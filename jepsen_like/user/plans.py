@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from random import Random
 from typing import TypeAlias
 
@@ -9,6 +10,7 @@ import msgspec
 
 from jepsen_like.faults import LEADER, AnyFault, Drain, Failpoint, Fault, FixtureFault, FixtureOnly, Partition
 from jepsen_like.faults import name as fault_name
+from jepsen_like.faults.spelling import public_name, stored_kind
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.missed_faults import Miss
 from jepsen_like.injection.targets import check_sides, named_nodes
@@ -19,6 +21,7 @@ from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw_faul
 from jepsen_like.sim.swarm.plans import generate_cluster_plan
 from jepsen_like.sim.verdict import Run
 from jepsen_like.util.suggestions import did_you_mean
+from raftlog import Duration, to_seconds
 from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.core.settings import Settings
@@ -48,7 +51,7 @@ class PlanOptions(msgspec.Struct, frozen=True):
 
 
 def plan_options(
-    *, nodes: int, clients: int, span: str, deadline: float, faults: Faults, shards: int = 0
+    *, nodes: int, clients: int, span: timedelta | str, deadline: Duration, faults: Faults, shards: int = 0
 ) -> PlanOptions:
     """Validate the arguments of `simulate` that affect plans.
 
@@ -70,7 +73,7 @@ def plan_options(
         raise ValueError(
             f"a drain moves shards to a spare node: pass shards, and nodes={DEFAULT_REPLICAS + 1} or more"
         )
-    return PlanOptions(nodes, clients, micros, round(deadline * 1e6), names, values, shards)
+    return PlanOptions(nodes, clients, micros, round(to_seconds(deadline) * 1e6), names, values, shards)
 
 
 def _check_targets(fault: AnyFault, count: int) -> None:
@@ -111,13 +114,13 @@ def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, 
             "these faults cannot be scheduled: inject them from a test, see `raftlog docs faults`"
         )
     values = tuple(fault for fault in faults if isinstance(fault, Fault))
-    names = tuple(fault for fault in faults if isinstance(fault, str))
+    names = tuple(stored_kind(fault) for fault in faults if isinstance(fault, str))
     if values and names:
         raise ValueError("faults are either names of kinds or values with times, not both")
     if unknown := [name for name in names if not _kinds(name) and name != "drain"]:
+        name, known = public_name(unknown[0]), list(map(public_name, KINDS))
         raise ValueError(
-            f"there is no fault {unknown[0]!r}; there are: {', '.join(KINDS)}, drain"
-            + did_you_mean(unknown[0], KINDS)
+            f"there is no fault {name!r}; there are: {', '.join(known)}, drain" + did_you_mean(name, known)
         )
     return tuple(sorted(values, key=lambda fault: fault.at)), names
 

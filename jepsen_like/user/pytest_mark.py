@@ -1,11 +1,14 @@
 """Runs a test marked `@pytest.mark.simulate` once per seed, on behalf of the pytest plugin."""
 
+from collections import Counter
 from collections.abc import Callable, Coroutine
+from datetime import timedelta
 from typing import Any
 
 import msgspec
 import pytest
 
+from jepsen_like.faults.spelling import missing_faults
 from jepsen_like.injection.missed_faults import Miss, report_misses
 from jepsen_like.injection.unseen_exceptions import warn_unseen
 from jepsen_like.sim import notation
@@ -19,6 +22,7 @@ from jepsen_like.user.seeds import chosen_seeds
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload
 from jepsen_like.util.suggestions import check_option_names
+from raftlog import Duration
 from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.subprocess_replay import ReplayProcess
@@ -43,16 +47,16 @@ class MarkOptions(msgspec.Struct, forbid_unknown_fields=True):
     faults: Any = ()
     nodes: int = 3
     shards: int = 0
-    span: str = "30s"
-    deadline: float = 10.0
-    limit: str = "10min"
+    span: timedelta | str = "30s"
+    deadline: Duration = "10s"
+    limit: timedelta | str = "10min"
     """The virtual time after which an unfinished test fails."""
     model: Any = None
     check: Any = None
     record: Any = None
     invariant: Any = None
     machine_faults: bool = False
-    slow: str | None = "20ms"
+    slow: timedelta | str | None = "20ms"
     another_process: bool = True
 
 
@@ -128,7 +132,7 @@ def run_marked(
     )
     # A test that never saw a requested fault must not pass.
     if not seeds_are_restricted() and (
-        missing := [kind for kind in planned.kinds or () if not any(run.faults.get(kind) for run in runs)]
+        missing := missing_faults(planned.kinds or (), sum((Counter(run.faults) for run in runs), Counter()))
     ):
         pytest.fail(
             f"no {missing[0]} was carried out under {len(seeds)} seeds, so the test is inconclusive",

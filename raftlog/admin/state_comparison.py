@@ -13,8 +13,11 @@ from raftlog.admin.status import release_of
 from raftlog.admin.values import ComparisonProgress
 from raftlog.core.digests import Difference, WrongStateRecord
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
+from raftlog.node.conditions import Problem
 
 _POLL_SECONDS = 0.1
+_FIRST_POLL_SHARE = 1 / 8
+"""The first poll follows after this share of `_POLL_SECONDS`, because small states are digested at once."""
 _MIN_FEATURE_LEVEL = 4
 """Releases that support this feature level can digest their whole state."""
 
@@ -43,6 +46,8 @@ class ComparisonResult:
     """The release of each member that runs another release than the leader."""
     standbys: tuple[NodeId, ...] = ()
     """The members in `missing` whose code is not in force, so that they have no state to compare."""
+    failures: Mapping[NodeId, str] = field(default_factory=dict)
+    """The reason of each member in `missing` that has failed to compute its digest."""
 
     def lines(self) -> list[str]:
         """Return the result as lines of text, one fact per line."""
@@ -56,6 +61,7 @@ class ComparisonResult:
             )
         if silent := [self.names[node] for node in self.missing if node not in self.standbys]:
             lines.append(f"no digest came from: {', '.join(silent)}")
+        lines += [f"on {self.names[node]}, {reason}" for node, reason in self.failures.items()]
         lines += [
             f"{self.names[node]} was not compared, because its code is not in force: compare again after the "
             "deployment"
@@ -76,6 +82,7 @@ async def compare(
     timeout: float,
     group: GroupId = META_GROUP,
     on_progress: Callable[[int, int], None] = lambda done, of: None,
+    includes_earlier: bool = False,
 ) -> ComparisonResult:
     """Compare the states of all members at one index, and wait until wrong states have been replaced.
 
@@ -87,14 +94,18 @@ async def compare(
         timeout: seconds after which nodes without a digest are reported as missing.
         group: the group whose replicas are compared.
         on_progress: called with the number of nodes that have a digest, and the number of all nodes.
+        includes_earlier: whether to report the wrong states that were replaced before this comparison too, as far as
+            the nodes remember them.
 
     Raises:
         Unreachable, Unled, Refused: there is no leader to compare with, or a member's release is too old.
     """
     deadline = asyncio.get_running_loop().time() + timeout
     view, begin = await members.wait_for_leader(group), True
-    other_releases = await _check_releases(members, view)
-    since = view.last + 1
+    statuses = await _statuses(members)
+    other_releases, earlier_failures = _check_releases(statuses, view), _failures(statuses, group)
+    since = 0 if includes_earlier else view.last + 1
+    pause = _FIRST_POLL_SHARE * _POLL_SECONDS
     findings: list[WrongStateRecord] = []
     while True:
         timed_out = asyncio.get_running_loop().time() >= deadline
@@ -103,41 +114,48 @@ async def compare(
         except (Unreachable, Refused) as error:
             if timed_out or isinstance(error, Forbidden):
                 raise
-            findings += await _findings(members, group)  # a node forgets them if it restarts
+            findings += _findings(await _statuses(members), group)  # a node forgets them if it restarts
             begin = True
         else:
             begin = False
             since = min(since, reply.compared.index)  # a comparison may have been under way
             digested = len(reply.compared.digested)
             on_progress(digested, digested + len(reply.missing))
-            standbys = await _standbys(members, group) if reply.missing else set()
+            statuses = await _statuses(members)
+            standbys, failures = _standbys(statuses, group), _failures(statuses, group)
+            # A failure from an earlier comparison may not happen again, so its node gets the whole timeout.
+            hopeless = standbys | (failures.keys() - earlier_failures.keys())
             is_rest_done = (
-                bool(reply.missing) and standbys.issuperset(reply.missing) and not reply.compared.differences
+                bool(reply.missing) and hopeless.issuperset(reply.missing) and not reply.compared.differences
             )
             if timed_out or is_rest_done or not reply.compared.unfinished:
-                findings += await _findings(members, group)
-                result = _result(view, reply, _first_of_each_node(findings, since))
-                left_out = tuple(node for node in result.missing if node in standbys)
-                return replace(result, other_releases=other_releases, standbys=left_out)
-        await asyncio.sleep(_POLL_SECONDS)
+                findings += _findings(statuses, group)
+                return replace(
+                    _result(view, reply, _first_of_each_node(findings, since)),
+                    other_releases=other_releases,
+                    standbys=tuple(node for node in reply.missing if node in standbys),
+                    failures={node: failures[node] for node in reply.missing if node in failures},
+                )
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _POLL_SECONDS)
         if begin:
             with suppress(Unreachable, Unled):
                 view = await members.view(group)
 
 
-async def _check_releases(members: Members, view: MembersView) -> dict[NodeId, str]:
+async def _statuses(members: Members) -> list[StatusReply]:
+    answers = (await members.operator.statuses(members.known)).values()
+    return [answer for answer in answers if isinstance(answer, StatusReply)]
+
+
+def _check_releases(statuses: Sequence[StatusReply], view: MembersView) -> dict[NodeId, str]:
     """Return the release of each member that runs another release than the leader.
 
     Raises:
         Refused: a member's release cannot compare states, so waiting for its digest would be in vain.
     """
-    answers = (await members.operator.statuses(members.known)).values()
     ids = {member.id for member in view.membership.members}
-    nodes = {
-        answer.node_id: answer
-        for answer in answers
-        if isinstance(answer, StatusReply) and answer.node_id in ids
-    }
+    nodes = {status.node_id: status for status in statuses if status.node_id in ids}
     if old := sorted(
         f"{status.name} ({release_of(status)})"
         for status in nodes.values()
@@ -154,21 +172,30 @@ async def _check_releases(members: Members, view: MembersView) -> dict[NodeId, s
     }
 
 
-async def _standbys(members: Members, group: GroupId) -> set[int]:
-    """Return the responding nodes whose code is not in force in a group."""
-    answers = (await members.operator.statuses(members.known)).values()
+def _standbys(statuses: Sequence[StatusReply], group: GroupId) -> set[int]:
+    """Return the nodes whose code is not in force in a group."""
     return {
-        answer.node_id
-        for answer in answers
-        if isinstance(answer, StatusReply)
-        and any(status.group == group and is_standby(status) for status in answer.groups)
+        node.node_id
+        for node in statuses
+        if any(status.group == group and is_standby(status) for status in node.groups)
     }
 
 
-async def _findings(members: Members, of_group: GroupId) -> list[WrongStateRecord]:
-    """Return the state differences that the responding nodes have recorded for a group."""
-    answers = (await members.operator.statuses(members.known)).values()
-    groups = (group for answer in answers if isinstance(answer, StatusReply) for group in answer.groups)
+def _failures(statuses: Sequence[StatusReply], group: GroupId) -> dict[int, str]:
+    """Return the reason of each node whose last attempt to digest its state of a group has failed."""
+    return {
+        node.node_id: condition.sentence
+        for node in statuses
+        for condition in node.conditions
+        if condition.name == Problem.CHECK_SKIPPED
+        and condition.group == group
+        and condition.sentence.startswith("the check state_comparison ")
+    }
+
+
+def _findings(statuses: Sequence[StatusReply], of_group: GroupId) -> list[WrongStateRecord]:
+    """Return the state differences that the nodes have recorded for a group."""
+    groups = (group for node in statuses for group in node.groups)
     return [
         read_finding(finding) for group in groups if group.group == of_group for finding in group.findings
     ]

@@ -7,6 +7,7 @@ from functools import partial
 from random import Random
 from typing import Self
 
+from jepsen_like.faults import Delay
 from jepsen_like.injection.traffic import ApplicationTraffic
 from jepsen_like.real.application.grpc_relay import DirectRelay, GrpcRelay
 from jepsen_like.real.application.http_relay import HttpConversation
@@ -39,6 +40,7 @@ class ApplicationProxies:
         self.routes: dict[str, str] = {}
         """The address of the proxy for each address of a node."""
         self._requests, self._responses = LinkPath(), LinkPath()
+        self._random = Random(0)
         self._proxies: list[Proxy] = []
         self._targets: dict[Proxy, tuple[Host, Address]] = {}
         self._cuts = 0
@@ -65,9 +67,9 @@ class ApplicationProxies:
                 await self._poller
 
     @property
-    def was_used(self) -> bool:
-        """Whether anything has connected to the application's addresses."""
-        return any(proxy.was_used for proxy in self._proxies)
+    def activity(self) -> int:
+        """A number that starts at 0, and grows whenever the application connects or sends anything."""
+        return self._requests.bytes_sent + sum(proxy.accepted for proxy in self._proxies)
 
     def cut_off(self) -> Callable[[], None]:
         """Cut both directions, and return the function that ends this cut."""
@@ -83,9 +85,11 @@ class ApplicationProxies:
 
         return undo
 
-    def delay(self, seconds: float, *, responses: bool) -> Callable[[], None]:
+    def delay(self, fault: Delay, seed: int) -> Callable[[], None]:
         """Delay one direction, and return the function that ends this delay."""
-        return (self._responses if responses else self._requests).add_delay(seconds)
+        self._random.seed(seed)
+        path = self._responses if fault.responses else self._requests
+        return path.degrade(delay=fault.delay / 1e6, jitter=fault.jitter / 1e6)
 
     async def reset(self) -> None:
         await asyncio.gather(*(proxy.reset() for proxy in self._proxies))
@@ -133,6 +137,6 @@ class ApplicationProxies:
             self.routes[target], self._targets[proxy] = proxy.address, (host, Address.parse(target))
 
     async def _open_proxy(self, target: str, port: int) -> Proxy:
-        proxy = Proxy(target, self._requests, self._responses, Random(0), port=port)
+        proxy = Proxy(target, self._requests, self._responses, self._random, port=port)
         self._proxies.append(await self._stack.enter_async_context(proxy))
         return proxy

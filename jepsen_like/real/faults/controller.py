@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from random import Random
 from types import UnionType
 from typing import TYPE_CHECKING
 
@@ -13,9 +14,9 @@ from msgspec.structs import replace
 
 from jepsen_like import faults
 from jepsen_like.faults import ApplicationFault, FixtureFault
+from jepsen_like.faults.fixtures import is_random
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.chaos import ChaosSchedule, ChaosStep
-from jepsen_like.injection.methods import Duration
 from jepsen_like.injection.targets import may_cut_off, named_nodes, resolved
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.injection.traffic import ApplicationTraffic, Loss
@@ -26,7 +27,7 @@ from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
-from raftlog import Client
+from raftlog import Client, Duration
 from raftlog.admin.deployments import why_not_in_force, why_rejected
 from raftlog.admin.group_view import group_views
 from raftlog.admin.json_calls import list_methods
@@ -51,14 +52,29 @@ class Injection:
     """Faults that began together, and end together."""
 
     faults: Sequence[FixtureFault]
+    seed: int = 0
+    """The seed of the faults' random choices."""
     undo: list[Undo] = field(default_factory=list)
     loss: Loss | None = None
-    is_checked: bool = False
-    """Whether the end of a `with` block has checked that the faults fired."""
+    has_raised: bool = False
+    """Whether the end of a `with` block has raised `FaultMissed`."""
+    met_traffic: bool = False
+    """Whether the faults have affected an application's traffic. Known only for chaos, once the faults have ended."""
     ending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def __str__(self) -> str:
-        return "; ".join(map(short_fault_text, self.faults))
+        text = "; ".join(map(short_fault_text, self.faults))
+        return f"{text} (seed {self.seed})" if any(map(is_random, self.faults)) else text
+
+
+@dataclass(eq=False)
+class ChaosRun:
+    """A schedule of faults that runs in the background."""
+
+    seed: int
+    injections: list[Injection] = field(default_factory=list)
+    """The faults that have begun so far."""
+    stop: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 class FaultController:
@@ -74,14 +90,14 @@ class FaultController:
         self.active: list[Injection] = []
         self.applications: dict[str, ApplicationProxies] = {}
         self.is_upgraded = False
-        self._chaos: dict[asyncio.Task[None], asyncio.Event] = {}
+        self._chaos: dict[ChaosRun, asyncio.Task[None]] = {}
         self._opening, self._destroying = asyncio.Lock(), asyncio.Lock()
         self._background = set[asyncio.Task[None]]()
         self._stack = AsyncExitStack()
 
     async def close(self) -> None:
         """Stop all work in the background, and close the applications' ports. Faults are not undone."""
-        tasks = [*self._chaos, *self._background]
+        tasks = [*self._chaos.values(), *self._background]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -99,15 +115,19 @@ class FaultController:
                 self.applications[name] = await self._stack.enter_async_context(proxies)
         return self.applications[name]
 
-    async def begin(self, given: Sequence[FixtureFault]) -> Injection:
-        """Inject faults, and wait until they are in effect.
+    def activity(self) -> dict[str, int]:
+        """Return `ApplicationProxies.activity` by application. Any thread may call this method."""
+        return {name: proxies.activity for name, proxies in list(self.applications.items())}
+
+    async def begin(self, given: Sequence[FixtureFault], seed: int = 0) -> Injection:
+        """Inject faults, and wait until they are in effect. `seed` determines their random choices.
 
         Raises:
             ValueError: a fault is impossible in this cluster.
             HostFailed: a fault is impossible now.
         """
         names = {name: (await self._names.resolve([name]))[0] for name in named_nodes(*given)}
-        injection = Injection(resolved(given, names, self.cluster.names))
+        injection = Injection(resolved(given, names, self.cluster.names), seed)
         self.timeline.note(str(injection))
         for fault in injection.faults:
             try:
@@ -148,8 +168,8 @@ class FaultController:
 
     async def heal(self) -> None:
         """End all faults, start all members, and wait until each group has a leader. Raises HostFailed."""
-        for task in list(self._chaos):
-            await self.stop_chaos(task)
+        for run in list(self._chaos):
+            await self.stop_chaos(run)
         members = [host.name for host in self.cluster.members]
         await self.revive(members, Host.resume)
         for injection in list(self.active):
@@ -170,35 +190,42 @@ class FaultController:
 
     # -- faults in the background
 
-    async def start_chaos(self, kinds: Sequence[str], seed: int, interval: Duration) -> asyncio.Task[None]:
-        """Inject the first fault of a schedule, and return the task that injects the others until `stop_chaos`."""
+    async def start_chaos(self, kinds: Sequence[str], seed: int, interval: Duration) -> ChaosRun:
+        """Inject the first fault of a schedule, and the others in the background until `stop_chaos`."""
         nodes, leaders = [host.name for host in self.cluster.members], await self._names.all_leaders()
         steps = iter(ChaosSchedule(seed, kinds, interval, nodes, list(self.applications), leaders))
         self.timeline.note(f"chaos with seed {seed}")
-        first, stop = next(steps), asyncio.Event()
-        task = asyncio.create_task(
-            self._run_chaos(first, await self.begin(first.faults), steps, stop), name="chaos"
-        )
-        self._chaos[task] = stop
-        return task
+        run, first, activity = ChaosRun(seed), next(steps), self.activity()
+        run.injections.append(await self.begin(first.faults, seed))
+        self._chaos[run] = asyncio.create_task(self._run_chaos(run, first, activity, steps), name="chaos")
+        return run
 
-    async def stop_chaos(self, task: asyncio.Task[None]) -> None:
+    async def stop_chaos(self, run: ChaosRun) -> None:
         """End a schedule and its current fault, and raise the error that has ended it early, if any."""
-        if (stop := self._chaos.pop(task, None)) is not None:
-            stop.set()
+        if (task := self._chaos.pop(run, None)) is not None:
+            run.stop.set()
             await task
 
     async def _run_chaos(
-        self, step: ChaosStep, injection: Injection, steps: Iterator[ChaosStep], stop: asyncio.Event
+        self, run: ChaosRun, step: ChaosStep, activity: Mapping[str, int], steps: Iterator[ChaosStep]
     ) -> None:
+        """Continue a schedule whose `step` has begun. `activity` is from before that step."""
         while True:
-            await _wait_for(stop, step.seconds)
+            injection = run.injections[-1]
+            await _wait_for(run.stop, step.seconds)
+            active = {name for name, count in self.activity().items() if count > activity.get(name, 0)}
             await self.end(injection)
-            await _wait_for(stop, step.calm_seconds)
-            if stop.is_set():
+            if injection.loss is not None:
+                injection.met_traffic = injection.loss.struck.is_set()
+            elif isinstance(fault := injection.faults[0], ApplicationFault):
+                injection.met_traffic = fault.application in active
+            else:
+                injection.met_traffic = bool(active)
+            await _wait_for(run.stop, step.calm_seconds)
+            if run.stop.is_set():
                 return
-            step = next(steps)
-            injection = await self.begin(step.faults)
+            step, activity = next(steps), self.activity()
+            run.injections.append(await self.begin(step.faults, run.seed + len(run.injections)))
 
     # -- single faults
 
@@ -221,6 +248,14 @@ class FaultController:
                     f"each of the sides {list(fault.sides)} needs a node, and no node may be on two of them"
                 )
             case faults.Partition() | faults.OneWay() | faults.SlowLink():
+                return await begin_fault(self.cluster, fault)
+            case faults.Squall():
+                if len(self.cluster.hosts) < 2:
+                    raise ValueError(
+                        "a squall affects the links between nodes, and one node has none: use the `delay` and "
+                        "`lose_request` of an application"
+                    )
+                self.cluster.network.random.seed(injection.seed)
                 return await begin_fault(self.cluster, fault)
             case faults.Wipe() | faults.Damage():
                 async with self._destroying:
@@ -255,7 +290,7 @@ class FaultController:
             case faults.CutOff():
                 return as_undo(proxies.cut_off())
             case faults.Delay():
-                return as_undo(proxies.delay(fault.delay / 1e6, responses=fault.responses))
+                return as_undo(proxies.delay(fault, injection.seed))
             case faults.ResetConnections():
                 await proxies.reset()
                 return None
@@ -263,14 +298,14 @@ class FaultController:
                 await traffic.expire_sessions(self._client_of)
                 return None
             case faults.ExpireSessions():
-                loss = injection.loss = traffic.arm(fault)
+                loss = injection.loss = traffic.arm(fault, Random(injection.seed))
                 task = asyncio.create_task(self._expire_after(loss, proxies), name="expiry of sessions")
                 self._background.add(task)
                 return partial(_end_expiry, traffic, loss, task)
             case _:
                 if not (fault.call or traffic.queries):
                     traffic.queries = await self._query_names()
-                injection.loss = traffic.arm(fault)
+                injection.loss = traffic.arm(fault, Random(injection.seed))
                 return as_undo(partial(traffic.disarm, injection.loss))
 
     async def _expire_after(self, loss: Loss, proxies: "ApplicationProxies") -> None:

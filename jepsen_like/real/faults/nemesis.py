@@ -44,6 +44,7 @@ OutsideFault: TypeAlias = (
     | faults.OneWay
     | faults.Ring
     | faults.SlowLink
+    | faults.Squall
     | faults.Damage
 )
 """The faults that need no help from a node's process."""
@@ -167,8 +168,6 @@ class Nemesis:
             case faults.Wipe():
                 await hosts[0].wipe()
                 await _start_after(fault.down, hosts)
-            case faults.Squall():
-                await self._degrade_links(fault)
             case faults.WallJump():
                 await hosts[0].tell(Begin(fault=fault))
             case faults.Drift() | faults.DiskStall() | faults.DiskSlow() | faults.DiskFull():
@@ -190,25 +189,10 @@ class Nemesis:
             case _:
                 assert isinstance(fault, OutsideFault), f"{name(fault)} needs a case here"
                 undo = await begin_fault(self._cluster, fault)
-                if not isinstance(fault, faults.SlowLink | faults.Damage):
+                if not isinstance(fault, faults.SlowLink | faults.Squall | faults.Damage):
                     on_effect()
                 await _sleep(faults.ends(fault) - fault.at)
                 await undo()
-
-    async def _degrade_links(self, fault: faults.Squall) -> None:
-        """Apply the fault's delay, loss, duplication and reordering to every link for the duration of the fault."""
-        min_delay, max_delay = fault.weather.delay
-        paths = list(self._cluster.network.paths.values())
-        for path in paths:
-            path.delay, path.jitter, path.loss = (
-                min_delay / 1e6,
-                (max_delay - min_delay) / 1e6,
-                fault.weather.loss,
-            )
-            path.duplicate, path.reorder = fault.weather.duplicate, fault.weather.reorder
-        await _sleep(fault.span)
-        for path in paths:
-            path.clear_faults()
 
 
 async def begin_fault(cluster: Nodes, fault: OutsideFault) -> Undo:
@@ -233,7 +217,20 @@ async def begin_fault(cluster: Nodes, fault: OutsideFault) -> Undo:
         case faults.Ring():
             return await _cut(cluster, ring(fault.nodes))
         case faults.SlowLink():
-            return as_undo(cluster.network.paths[fault.origin, fault.target].add_delay(fault.delay / 1e6))
+            return as_undo(cluster.network.paths[fault.origin, fault.target].degrade(delay=fault.delay / 1e6))
+        case faults.Squall(weather=weather):
+            low, high = weather.delay
+            undos = [
+                path.degrade(
+                    delay=low / 1e6,
+                    jitter=(high - low) / 1e6,
+                    loss=weather.loss,
+                    duplicate=weather.duplicate,
+                    reorder=weather.reorder,
+                )
+                for path in cluster.network.paths.values()
+            ]
+            return as_undo(lambda: [undo() for undo in undos])
     return partial(_start_after, 0, hosts)
 
 

@@ -53,6 +53,8 @@ class Network:
         self.paths = {link: LinkPath() for link in links}
         """The path for each (origin, target) pair."""
         self._cuts: dict[Link, int] = dict.fromkeys(links, 0)
+        self.random = random
+        """The generator of all delays and losses."""
         self._carrier = carriers(addresses, self.paths, random)
 
     async def __aenter__(self) -> "Network":

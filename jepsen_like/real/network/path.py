@@ -29,6 +29,8 @@ class LinkPath:
         """The fraction of packets that arrive twice. TCP proxies ignore this setting."""
         self.reorder = 0.0
         """The fraction of packets that may arrive out of order. TCP proxies ignore this setting."""
+        self.bytes_sent = 0
+        """The number of bytes that have entered a TCP proxy, including those that are delayed or blocked."""
         self.bytes_delivered = 0
         """The number of bytes delivered."""
         self.blocked_count = 0
@@ -55,12 +57,17 @@ class LinkPath:
         if drops != self._drops:
             raise ConnectionResetError
 
-    def add_delay(self, seconds: float) -> Callable[[], None]:
-        """Increase the delay. The returned function takes that back, and delivers the data in flight at once."""
-        self.delay += seconds
+    def degrade(self, **amounts: float) -> Callable[[], None]:
+        """Increase the attributes `delay`, `jitter`, `loss`, `duplicate` or `reorder`, so that faults may overlap.
+
+        The returned function takes that back, and delivers the data in flight at once.
+        """
+        for name, amount in amounts.items():
+            setattr(self, name, getattr(self, name) + amount)
 
         def undo() -> None:
-            self.delay = max(self.delay - seconds, 0.0)
+            for name, amount in amounts.items():
+                setattr(self, name, max(round(getattr(self, name) - amount, 9), 0.0))
             self.released.set()
             self.released = asyncio.Event()
 

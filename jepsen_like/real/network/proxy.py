@@ -142,10 +142,11 @@ class Proxy(LoopbackServer):
         self._request_path = request_path
         self._response_path = response_path
         self._random = random
-        self.was_used = False
+        self.accepted = 0
+        """The number of connections so far."""
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.was_used = True
+        self.accepted += 1
         # Behind a cut path, an origin must not learn whether the target listens.
         await _wait_and_count(self._request_path, 0)
         far_reader, far_writer = await asyncio.open_connection(self._host, self._port)
@@ -188,6 +189,7 @@ class Stream:
                 chunk = b""
             self._in_flight.append((clock() + delay(self._path, self._random), self._path.released, chunk))
             self._size += len(chunk)
+            self._path.bytes_sent += len(chunk)
             self._changed.set()
             while self._size > WINDOW:
                 await self._wait_for_change()

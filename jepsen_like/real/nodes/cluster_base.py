@@ -55,7 +55,9 @@ class NodeCluster(Generic[N]):
                     interval = min(1.1 * interval, _MAX_POLL)  # polls take processor time from slow nodes
         except TimeoutError:
             logs = "\n".join(f"--- {host.name}\n{host.last_words()}" for host in self.hosts.values())
-            raise HostFailed(f"timed out after {timeout:g} s waiting until {description}\n{logs}") from None
+            raise HostFailed(
+                f"timed out after {timeout:g} s waiting until {description}", logs=logs
+            ) from None
 
 
 class RaftlogCluster(NodeCluster[N]):

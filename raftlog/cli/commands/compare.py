@@ -20,9 +20,9 @@ from raftlog.cli.terminal import progress
     "--patience",
     "timeout",
     type=TIMEOUT,
-    default=60.0,
+    default="60s",
     show_default=True,
-    help="Seconds to wait for a node before leaving it out.",
+    help="How long to wait for a node before leaving it out.",
 )
 @click.option("--machine", metavar="NAME", help="Only this state machine or shard.  [default: each in turn]")
 @click.pass_obj

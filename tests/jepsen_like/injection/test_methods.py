@@ -10,7 +10,7 @@ import pytest
 from jepsen_like import FaultMissed, HostFailed
 from jepsen_like.faults import name
 from jepsen_like.injection.chaos import ChaosSchedule
-from jepsen_like.injection.methods import micros
+from jepsen_like.injection.methods import FaultValues, micros
 from raftlog import CallFailed, CallUnknown, Compacted, SessionExpired, SessionLost, TooManySubscribers
 from statemachines.kv import KeyValue
 from tests.jepsen_like.injection.machines import Added, DoubledTally, NewTally, Tally
@@ -37,13 +37,48 @@ async def lost_calls(cluster, app, client, total):
 async def a_loss_survives_a_new_connection(cluster, app, client, total):
     async with app.lose_response(Tally.add) as fault:
         call = asyncio.create_task(client.options(deadline=5).outcome(Tally.add, 1))
-        await fault.wait()
+        await fault.wait(timedelta(seconds=30))
     await app.reset_connections()
     assert isinstance(await call, CallUnknown)
     async with cluster.partition(
         await cluster.leader()
     ):  # the lost call must not tie the client to this node
         assert await client.call(Tally.add, 1) == total + 2
+
+
+async def a_loss_survives_the_move_to_the_leader(cluster, app, client, total):
+    """A follower names the leader in its first response, and the next call is sent while the client dials."""
+    for number in range(4):
+        async with app.client(deadline=60) as new:
+            await new.call(Tally.read)
+            async with app.lose_response():
+                once = new.options(idempotency_key=f"move {number}")
+                assert isinstance(await once.options(deadline=1.5).outcome(Tally.add, 1), CallUnknown)
+            assert await once.call(Tally.add, 1) == total + number + 1
+
+
+async def a_share_is_lost(cluster, app, client, total):
+    async with app.lose_request(Tally.add, share=0.5):
+        outcomes = await client.options(deadline=3).call_many(Tally.add, [(1,)] * 60)
+    lost = sum(isinstance(outcome, CallUnknown) for outcome in outcomes)
+    assert 5 < lost < 55
+    assert await client.call(Tally.read) == total + 60 - lost
+    with pytest.raises(FaultMissed, match="spared all 1 matching"):
+        async with app.lose_response(share=1e-12):
+            await client.call(Tally.read)
+
+
+async def jitter(cluster, app, client, total):
+    for begin in (
+        lambda: app.delay("0s", jitter=timedelta(milliseconds=300)),
+        lambda: app.delay("1ms", jitter="300ms", responses=True),
+        lambda: cluster.squall(jitter="200ms", loss=0.01),
+    ):
+        async with begin():
+            seconds = [await seconds_of(client.call(Tally.add, 1))]
+            while len(seconds) < 40 and max(seconds) - min(seconds) < 0.08:
+                seconds.append(await seconds_of(client.call(Tally.add, 1)))
+            assert max(seconds) - min(seconds) >= 0.08
 
 
 async def a_cut_affects_one_application(cluster, app, client, total):
@@ -105,7 +140,7 @@ async def overlaps(cluster, app, client, total):
 
 
 async def sessions(cluster, app, client, total):
-    with pytest.raises(ValueError, match="session_ttl=3"):
+    with pytest.raises(ValueError, match="with a session_ttl of at most 120 s"):
         await app.expire_sessions()
     async with app.client(session_ttl=4, deadline=60) as short:
         for during, error in (("", SessionLost), (Tally.add, SessionExpired)):
@@ -171,6 +206,9 @@ SCENARIOS = pytest.mark.parametrize(
     [
         lost_calls,
         a_loss_survives_a_new_connection,
+        a_loss_survives_the_move_to_the_leader,
+        a_share_is_lost,
+        jitter,
         a_cut_affects_one_application,
         delays,
         disks,
@@ -233,6 +271,37 @@ def test_a_seed_repeats_a_schedule_with_every_kind():
     )
     assert first == again != other
     assert len({name(step.faults[0]) for step in first}) == 16
+
+
+def test_impossible_shares_are_rejected():
+    values = FaultValues(("n1", "n2"), "app")
+    for share in (0, 10, float("nan")):
+        with pytest.raises(ValueError, match="share must be"):
+            values.lose_request(share=share)
+    with pytest.raises(ValueError, match="either times or share"):
+        values.lose_response(times=2, share=0.5)
+    with pytest.raises(ValueError, match="from 0 to 1"):
+        values.squall(loss=5)
+
+
+@pytest.mark.medium
+@pytest.mark.simulate(
+    machine=Tally,
+    seeds=1,
+    faults=("slow_link", "disk-slow"),
+    span=timedelta(seconds=20),
+    deadline=timedelta(seconds=5),
+    limit=timedelta(days=1),
+    slow=timedelta(seconds=10),
+    another_process=False,
+)
+async def test_a_simulated_test_takes_timedeltas(cluster):
+    await cluster.leader(timedelta(minutes=1))
+    client, began = cluster.client(), cluster.time
+    await cluster.sleep(timedelta(seconds=19))
+    await client.sleep("1500ms")
+    assert cluster.time - began == pytest.approx(20.5)
+    await client.call(Tally.read)
 
 
 def test_durations():

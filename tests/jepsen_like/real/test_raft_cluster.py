@@ -3,10 +3,12 @@
 import asyncio
 import re
 from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from jepsen_like import FaultMissedWarning
 from jepsen_like.real import raft_cluster as real
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.raft_cluster import NotEqual, RaftCluster
@@ -36,6 +38,25 @@ def test_that_fails(raft_cluster):
 @pytest.mark.raft_cluster("statemachines.kv:KeyValue")
 def test_that_is_marked_wrongly(raft_cluster):
     pass
+"""
+
+HAS_A_CAUSE = """
+import signal
+
+import pytest
+
+
+@pytest.mark.raft_cluster(nodes=1)
+def test_that_fails(raft_cluster):
+    raft_cluster.disk_slow(latency="1ms")
+    cluster = raft_cluster._cluster
+    cluster.hosts["n1"].send_signal(signal.SIGKILL)
+
+    async def has_exited():
+        return cluster.hosts["n1"].exit_code is not None
+
+    raft_cluster._wait(cluster.until("n1 has exited", has_exited))
+    raft_cluster._wait(cluster.until("a leader is known", cluster.has_leader, 0.01))
 """
 
 SHARES = """
@@ -131,6 +152,66 @@ def test_a_failure_shows_what_the_nodes_wrote(tmp_path: Path) -> None:
         output
     )
     assert "takes its options by name" in output
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_failure_begins_with_its_cause_and_ends_with_the_logs(tmp_path: Path) -> None:
+    (tmp_path / "test_it.py").write_text(HAS_A_CAUSE, encoding="utf-8")
+    output = run_pytest(tmp_path, "-q")
+    parts = ("HostFailed: timed out", "n1 has exited by itself with code -9", "disk of n1: 1ms", "--- n1")
+    assert sorted(parts, key=output.index) == list(parts), output
+    assert "concurrent/futures" not in output
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_faults_that_touch_no_call_of_this_test_are_reported_on_a_shared_cluster(tmp_path: Path) -> None:
+    with closing(real.SharedClusters(lambda: tmp_path)) as clusters:
+        cluster = clusters(nodes=1)
+        with cluster.application().client(deadline=60) as client, cluster.chaos("delay"):
+            client.call(KeyValue.put, "key", b"")
+        clusters.heal()
+        # The first fault hits the application of the earlier test.
+        with (
+            pytest.warns(FaultMissedWarning, match='touched a call: .* "cut off app"'),
+            cluster.chaos("cut_off"),
+        ):
+            pass
+        app = cluster.application()
+        with (
+            pytest.warns(FaultMissedWarning, match="touched a call"),
+            cluster.client(deadline=60) as client,
+            cluster.chaos("disk_slow"),
+        ):
+            client.call(KeyValue.get, "key")
+        with app.cut_off():
+            pass
+        with pytest.warns(FaultMissedWarning, match='"cut off app" never fired'):
+            clusters.report()
+        with (
+            pytest.warns(FaultMissedWarning, match="next write"),
+            app.client(deadline=60) as client,
+            cluster.chaos("lose_response"),
+        ):
+            client.call(KeyValue.get, "key")
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_seed_repeats_the_lost_calls(tmp_path: Path) -> None:
+    with closing(real.SharedClusters(lambda: tmp_path)) as clusters:
+        cluster, lost = clusters(nodes=1, seed=7), []
+        for _ in range(2):
+            clusters.heal()
+            with (app := cluster.application()).client(deadline=60) as client:
+                client.call(KeyValue.put, "key", b"")
+                with app.lose_request(KeyValue.get, share=0.5):
+                    outcomes = client.options(deadline=2).call_many(KeyValue.get, [("key",)] * 30)
+            lost.append([isinstance(outcome, CallError) for outcome in outcomes])
+            assert "(seed 7)" in str(cluster.timeline)
+        assert lost[0] == lost[1]
+        assert 0 < sum(lost[0]) < 30
 
 
 @pytest.mark.real
