@@ -28,6 +28,10 @@ class FaultCounts(Counter[str]):
         return super().get(stored_kind(name), 0)
 
 
-def missing_faults(wanted: Iterable[str], counts: Mapping[str, int]) -> list[str]:
-    """Return the public names of the `wanted` kinds of which no fault was injected."""
-    return [public_name(kind) for kind in wanted if not counts.get(_COUNTED_AS.get(kind, kind))]
+def missing_faults(wanted: Iterable[str], *counts: Mapping[str, int]) -> list[str]:
+    """Return the public names of the `wanted` kinds that occur in none of the `counts`."""
+    return [
+        public_name(kind)
+        for kind in wanted
+        if not any(each.get(_COUNTED_AS.get(kind, kind)) for each in counts)
+    ]

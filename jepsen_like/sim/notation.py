@@ -85,10 +85,10 @@ def position(text: str) -> EntryId:
     return EntryId(int(term), int(index))
 
 
-def span(text: timedelta | str) -> Micros:
-    """Convert a `timedelta`, or a text such as `250ms`, `1.5s` or `10min`, into microseconds."""
-    duration = text if isinstance(text, timedelta) else str(text)  # a number is what people try first
-    return round(to_seconds(duration) * 1_000_000)
+def span(text: str | timedelta) -> Micros:
+    """Return the microseconds of a `timedelta`, or of a duration such as `250ms`, `1.5s` or `10min`."""
+    # A number is what people try first. As text, it gets an error that asks for its unit.
+    return round(to_seconds(text if isinstance(text, timedelta) else str(text)) * 1_000_000)
 
 
 # -- memberships and entries

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from jepsen_like.faults.spelling import missing_faults
+from jepsen_like.faults.spelling import FaultCounts, missing_faults
 from jepsen_like.sim.invariants.catalog import with_meaning
 from jepsen_like.sim.verdict import Run
 from jepsen_like.util.seed_options import number_from_environment, rerun_command
@@ -71,6 +71,9 @@ class Report:
     """The fault kinds that the caller requested by name."""
     faults: Counter[str] = field(default_factory=Counter)
     """The number of injected faults of each kind."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "faults", FaultCounts(self.faults))
 
     @property
     def acknowledged(self) -> int:

@@ -1,8 +1,6 @@
 """Runs a test marked `@pytest.mark.simulate` once per seed, on behalf of the pytest plugin."""
 
-from collections import Counter
 from collections.abc import Callable, Coroutine
-from datetime import timedelta
 from typing import Any
 
 import msgspec
@@ -22,7 +20,6 @@ from jepsen_like.user.seeds import chosen_seeds
 from jepsen_like.user.user_code import UserCode
 from jepsen_like.user.user_workload import UserWorkload
 from jepsen_like.util.suggestions import check_option_names
-from raftlog import Duration
 from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.subprocess_replay import ReplayProcess
@@ -47,16 +44,16 @@ class MarkOptions(msgspec.Struct, forbid_unknown_fields=True):
     faults: Any = ()
     nodes: int = 3
     shards: int = 0
-    span: timedelta | str = "30s"
-    deadline: Duration = "10s"
-    limit: timedelta | str = "10min"
+    span: str = "30s"
+    deadline: float = 10.0
+    limit: str = "10min"
     """The virtual time after which an unfinished test fails."""
     model: Any = None
     check: Any = None
     record: Any = None
     invariant: Any = None
     machine_faults: bool = False
-    slow: timedelta | str | None = "20ms"
+    slow: str | None = "20ms"
     another_process: bool = True
 
 
@@ -132,7 +129,7 @@ def run_marked(
     )
     # A test that never saw a requested fault must not pass.
     if not seeds_are_restricted() and (
-        missing := missing_faults(planned.kinds or (), sum((Counter(run.faults) for run in runs), Counter()))
+        missing := missing_faults(planned.kinds or (), *(run.faults for run in runs))
     ):
         pytest.fail(
             f"no {missing[0]} was carried out under {len(seeds)} seeds, so the test is inconclusive",

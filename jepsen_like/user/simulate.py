@@ -17,7 +17,6 @@ from typing import Any
 import msgspec
 
 from jepsen_like.check import Model
-from jepsen_like.faults.spelling import FaultCounts
 from jepsen_like.injection.missed_faults import report_misses
 from jepsen_like.injection.unseen_exceptions import describe_unseen, warn_unseen
 from jepsen_like.report.timeline import as_html
@@ -424,7 +423,7 @@ def _gather(
         failures=tuple(sorted(failures, key=lambda failure: failure.seed)),
         remarks=tuple(warnings),
         wanted=options.kinds or (),
-        faults=FaultCounts(sum((Counter(run.faults) for run in runs), Counter())),
+        faults=sum((Counter(run.faults) for run in runs), Counter()),
     )
     # If only some of the seeds ran, a requested fault may be missing by chance, which is not an error.
     is_partial = seeds_are_restricted() or budget.is_over or len(runs) < (budget.total or 0)

@@ -116,8 +116,7 @@ class RaftlogCluster(NodeCluster[N]):
     async def settled(self) -> Index:
         await self.caught_up()
         statuses, self.applied = await self.statuses(), {}
-        for host in self.hosts.values():
-            await host.stop()
+        await asyncio.gather(*(host.stop() for host in self.hosts.values()))
         for status in statuses.values():
             for group_status in status.groups:
                 group = GroupId(group_status.group)

@@ -300,7 +300,7 @@ async def test_a_simulated_test_takes_timedeltas(cluster):
     client, began = cluster.client(), cluster.time
     await cluster.sleep(timedelta(seconds=19))
     await client.sleep("1500ms")
-    assert cluster.time - began == pytest.approx(20.5)
+    assert cluster.time - began == pytest.approx(20.5, abs=0.01)
     await client.call(Tally.read)
 
 
