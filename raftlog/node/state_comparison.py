@@ -116,8 +116,10 @@ class StateDigests:
         try:
             digest = msgspec.msgpack.decode(await digesting, type=StateDigest)
             self._context.skipped_checks.clear(_CHECK, self._group)
-            if applier.machine is self._digested:  # or another state has taken its place
+            if applier.machine is self._digested:
                 self._raft.state_digested(digest, self._context.clock.monotonic())
+            else:  # another state has taken its place, and the leader must not wait for this digest
+                self._last_skipped = max(self._last_skipped, digest.index)
         except asyncio.CancelledError:
             raise
         except (Exception, LocalFailure) as error:  # noqa: BLE001 - the machine's own code

@@ -155,3 +155,20 @@ async def test_a_comparison_waits_for_an_election(world: SimulatedCluster, poll:
     await leader.crash()
     result = await compare(Members(world.operator(), [f"{follower.name}:2"]), timeout=5.0)
     assert (len(result.same), len(result.missing), result.differences) == (2, 1, ())
+
+
+@POLLS
+@cluster_test(seed=1)
+async def test_a_state_that_is_replaced_during_its_digest_is_asked_again(
+    world: SimulatedCluster, poll: float
+) -> None:
+    await add(world, 3)
+    await wait_for_equal_states(world)
+    follower = follower_of(world)
+    slow_digests(follower, 1.0)
+    digests = node_of(follower)._replicas[META_GROUP].state_digests
+    comparing = asyncio.create_task(compared(world))
+    await until(lambda: digests._digested is not None)
+    digests._digested = type(machine_of(follower))()
+    result = await comparing
+    assert (len(result.same), result.missing) == (3, ())
