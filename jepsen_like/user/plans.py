@@ -10,6 +10,7 @@ import msgspec
 
 from jepsen_like.faults import LEADER, AnyFault, Drain, Failpoint, Fault, FixtureFault, FixtureOnly, Partition
 from jepsen_like.faults import name as fault_name
+from jepsen_like.faults.spelling import public_name, stored_kind
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.missed_faults import Miss
 from jepsen_like.injection.targets import check_sides, named_nodes
@@ -113,13 +114,13 @@ def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, 
             "these faults cannot be scheduled: inject them from a test, see `raftlog docs faults`"
         )
     values = tuple(fault for fault in faults if isinstance(fault, Fault))
-    names = tuple(fault for fault in faults if isinstance(fault, str))
+    names = tuple(stored_kind(fault) for fault in faults if isinstance(fault, str))
     if values and names:
         raise ValueError("faults are either names of kinds or values with times, not both")
     if unknown := [name for name in names if not _kinds(name) and name != "drain"]:
+        name, known = public_name(unknown[0]), list(map(public_name, KINDS))
         raise ValueError(
-            f"there is no fault {unknown[0]!r}; there are: {', '.join(KINDS)}, drain"
-            + did_you_mean(unknown[0], KINDS)
+            f"there is no fault {name!r}; there are: {', '.join(known)}, drain" + did_you_mean(name, known)
         )
     return tuple(sorted(values, key=lambda fault: fault.at)), names
 

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from jepsen_like.faults.spelling import missing_faults
 from jepsen_like.injection.missed_faults import Miss, report_misses
 from jepsen_like.injection.unseen_exceptions import warn_unseen
 from jepsen_like.sim import notation
@@ -133,7 +134,7 @@ def run_marked(
     )
     # A test that never saw a requested fault must not pass.
     if not seeds_are_restricted() and (
-        missing := [kind for kind in planned.kinds or () if not any(run.faults.get(kind) for run in runs)]
+        missing := missing_faults(planned.kinds or (), *(run.faults for run in runs))
     ):
         pytest.fail(
             f"no {missing[0]} was carried out under {len(seeds)} seeds, so the test is inconclusive",
