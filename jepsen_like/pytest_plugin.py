@@ -7,6 +7,7 @@ lazily.
 
 import importlib
 import inspect
+import json
 import os
 import sys
 from collections.abc import Generator, Iterator
@@ -38,6 +39,9 @@ _HAS_TERMINAL = os.isatty(0)
 _SHARED_BY_SCOPE = {"module": "_module_raft_clusters", "session": "shared_raft_cluster"}
 _shared: "list[SharedClusters]" = []
 """The shared clusters whose fixture scope is currently active."""
+_fixtures_of_test: list[str] = []
+_BEFORE_TESTS = "RAFTLOG_BEFORE_TESTS"
+"""See `raftlog.client.discovery`, which is too slow to import in every run of pytest."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -67,6 +71,13 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marks, and export settings to the environment, where direct calls of `simulate` see them."""
     config.addinivalue_line("markers", SIMULATE)
     config.addinivalue_line("markers", RAFT_CLUSTER)
+    earlier = os.environ.get(_BEFORE_TESTS)  # of an outer run of pytest
+    config.add_cleanup(
+        partial(os.environ.update, {_BEFORE_TESTS: earlier})
+        if earlier
+        else partial(_unset_env, _BEFORE_TESTS)
+    )
+    _record_own_clusters(config)
     seed, max_seeds = config.getoption("--simulate-seed"), config.getoption("--simulate-seeds")
     if (seed is not None and seed < 0) or (max_seeds is not None and max_seeds < 1):
         raise pytest.UsageError("--simulate-seed takes a seed from 0 on, --simulate-seeds a number from 1 on")
@@ -94,8 +105,15 @@ def _offer_terminal(config: pytest.Config) -> None:
         config.add_cleanup(stack.close)
 
 
-def pytest_collection_finish() -> None:
-    """Let the support for coverage.py record the working directory, before a test can change it."""
+def _record_own_clusters(config: pytest.Config) -> None:
+    """Record what leads to the developer's own clusters, so that no `Client()` of a test reaches them."""
+    folders = [str(folder.resolve()) for folder in (config.rootpath, config.invocation_params.dir)]
+    os.environ[_BEFORE_TESTS] = json.dumps({"nodes": os.environ.get("RAFTLOG_NODES", ""), "folders": folders})
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Record what tests could change: `RAFTLOG_NODES`, which an import may have set, and coverage.py's directory."""
+    _record_own_clusters(session.config)
     if "coverage" in sys.modules:
         importlib.import_module("jepsen_like.util.coverage_support")
 
@@ -120,12 +138,14 @@ def cluster(request: pytest.FixtureRequest) -> "Iterator[SimulatedCluster]":
 def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[RaftCluster]":
     """Provide a cluster of real processes with an elected leader.
 
-    The cluster has three nodes, unless the mark `raft_cluster` gives other options.
+    The cluster has three nodes and runs the class in `[tool.raftlog]`, or else the key-value store, unless the mark
+    `raft_cluster` gives other options. A `Client()` without addresses finds this cluster.
 
     Example:
         @pytest.mark.raft_cluster(machine=Counter, nodes=5)
         def test_counter(raft_cluster): ...
     """
+    from jepsen_like.real.discovery import announced, project_options
     from jepsen_like.real.raft_cluster import check_options, raft_cluster
 
     mark = request.node.get_closest_marker("raft_cluster")
@@ -134,11 +154,13 @@ def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[Ra
     options = dict(mark.kwargs if mark is not None else {})
     check_options(options, "scope")
     scope = options.pop("scope", "function")
+    options = project_options(request.path.parent) | options
     if scope == "function":
-        with raft_cluster(tmp_path / "raft_cluster", **options) as real_cluster:
-            yield real_cluster
+        with raft_cluster(tmp_path / "raft_cluster", **options) as real, announced(real, ends=True):
+            yield real
     elif scope in _SHARED_BY_SCOPE:
-        yield request.getfixturevalue(_SHARED_BY_SCOPE[scope])(**options)
+        with announced(request.getfixturevalue(_SHARED_BY_SCOPE[scope])(**options), ends=False) as real:
+            yield real
     else:
         pytest.fail(
             f"raft_cluster has no scope {scope!r}: take 'function', 'module' or 'session'", pytrace=False
@@ -154,17 +176,34 @@ def async_raft_cluster(raft_cluster: "RaftCluster") -> "AsyncRaftCluster":
 
 
 @pytest.fixture(scope="session")
-def shared_raft_cluster(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
+def shared_raft_cluster(
+    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config
+) -> "Iterator[SharedClusters]":
     """Provide a factory of session-wide real clusters, for fixtures with a wider scope than one test.
 
-    Calls with the same options return the same cluster.
+    Calls with the same options return the same cluster. A `Client()` without addresses finds that cluster, as long as
+    there is only one.
 
     Example:
         @pytest.fixture(scope="session")
         def shop(shared_raft_cluster):
             return shared_raft_cluster(machine=Shop)
     """
-    yield from _share(tmp_path_factory)
+    from jepsen_like.real.discovery import project_options
+
+    for clusters in _share(tmp_path_factory):
+        clusters.defaults = project_options(pytestconfig.rootpath)
+        clusters.on_start = partial(_announce_only_cluster, clusters)
+        yield clusters
+
+
+def _announce_only_cluster(clusters: "SharedClusters") -> None:
+    """Let `Client()` find the session's cluster, unless the test has the fixture `raft_cluster`."""
+    from jepsen_like.real.discovery import announce
+
+    if "raft_cluster" not in _fixtures_of_test:
+        running = list(clusters) if "shared_raft_cluster" in _fixtures_of_test else []
+        announce(running[0] if len(running) == 1 else None)
 
 
 @pytest.fixture(scope="module")
@@ -187,8 +226,10 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
     Any fixture may use a shared cluster indirectly, or replace an `outside` function before the cluster starts.
     """
+    _fixtures_of_test[:] = getattr(item, "fixturenames", ())
     for clusters in _shared:
         clusters.heal()
+        clusters.on_start()
     if (mark := item.get_closest_marker("raft_cluster")) is not None and "outside" in mark.kwargs:
         from jepsen_like.real.outside_calls import note_originals
 

@@ -66,6 +66,8 @@ def _warn_of_bare_number(number: int) -> None:
         __name__,
         "statemachines.kv.arguments",
     ):
+        if frame.f_code.co_name == "direct":  # within a command, on every node
+            return
         frame = frame.f_back
     # Skip the client's frames. The ready-made front ends and the laboratory know the unit.
     while frame.f_back is not None and frame.f_globals.get("__name__", "").startswith("raftlog."):

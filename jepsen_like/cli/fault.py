@@ -20,15 +20,13 @@ from jepsen_like.injection.chaos import new_seed
 from jepsen_like.injection.methods import ApplicationFaults, FaultValues
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.cli.parameters import DIRECTORY, Seconds
+from raftlog.cli.local_nodes import directory_option
+from raftlog.cli.parameters import Seconds
 from raftlog.cli.terminal import print_note, spinner
 from raftlog.util.annotations import signature_of
 
 _MAX_SECONDS = 365 * 86_400
 _DURATION = Seconds(0, _MAX_SECONDS, min_open=True)
-_directory = click.option(
-    "--dir", "directory", type=DIRECTORY, required=True, help="The directory of a `raftlog cluster --faults`."
-)
 _for = click.option("--for", "seconds", type=_DURATION, help="End the fault after this time, or at Ctrl-C.")
 _app = click.option(
     "--app", type=str.lower, metavar="NAME", default=protocol.APPLICATION, help="The application."
@@ -54,7 +52,7 @@ def fault() -> None:
 
 
 @fault.command("heal")
-@_directory
+@directory_option
 @json_option
 @click.pass_obj
 def heal(invocation: Invocation, directory: Path) -> None:
@@ -63,7 +61,7 @@ def heal(invocation: Invocation, directory: Path) -> None:
 
 
 @fault.command("list")
-@_directory
+@directory_option
 @json_option
 @click.pass_obj
 def list_faults(invocation: Invocation, directory: Path) -> None:
@@ -73,7 +71,7 @@ def list_faults(invocation: Invocation, directory: Path) -> None:
 
 
 @fault.command("timeline")
-@_directory
+@directory_option
 @json_option
 @click.pass_obj
 def timeline(invocation: Invocation, directory: Path) -> None:
@@ -84,7 +82,7 @@ def timeline(invocation: Invocation, directory: Path) -> None:
 
 @fault.command("application")
 @click.argument("name", type=str.lower, default=protocol.APPLICATION)
-@_directory
+@directory_option
 @json_option
 @click.pass_obj
 def application(invocation: Invocation, name: str, directory: Path) -> None:
@@ -100,7 +98,7 @@ def application(invocation: Invocation, name: str, directory: Path) -> None:
     "--interval", type=_DURATION, default="5s", show_default=True, help="The mean time between faults."
 )
 @_for
-@_directory
+@directory_option
 @json_option
 @click.pass_obj
 def chaos(
@@ -157,7 +155,7 @@ def _add_command(
         *[_app] * hasattr(ApplicationFaults, method),
         *[_for] * is_lasting,
         *[_seed] * is_random,
-        _directory,
+        directory_option,
         json_option,
     ):
         option(command)

@@ -10,6 +10,7 @@ import asyncio
 import os
 import sys
 import threading
+import warnings
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -55,7 +56,7 @@ from raftlog.node.conditions import Problem
 from raftlog.server import BadMachine, load_machine
 from raftlog.util.annotations import signature_of
 from raftlog.util.clock import keep_time_running
-from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
+from raftlog.util.first_run import EFFECT_WARNING, OUTPUT_FILE, OUTPUT_VARIABLE
 
 T = TypeVar("T")
 Side: TypeAlias = str | Sequence[str]
@@ -70,6 +71,10 @@ _REMEDY = (
     "queries may change nothing. A difference in 'client sessions' means that a command has returned different "
     "results. `jepsen_like.simulate` finds the line; see `raftlog docs mistakes`."
 )
+
+
+class NondeterminismWarning(UserWarning):
+    """A state machine on a real node has used a clock, randomness or the outside world. The message names the line."""
 
 
 class NotEqual(ErrorWithLogs, AssertionError):
@@ -303,7 +308,8 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         """Heal the cluster, wait for the handlers and the nodes to catch up, and compare their states and their logs.
 
         Call this method last in a test, because it stops all nodes until the next `heal`. Faults that never
-        fired cause a `FaultMissedWarning`, and exceptions that no caller saw an `UnseenExceptionWarning`.
+        fired cause a `FaultMissedWarning`, exceptions that no caller saw an `UnseenExceptionWarning`, and a command
+        that uses a clock, randomness or the outside world a `NondeterminismWarning`.
 
         Raises:
             FaultMissed: a fault names a call that the cluster does not have.
@@ -317,7 +323,9 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         differences, omissions = self._wait(compare_states(self._cluster))
         if differences:
             raise NotEqual(
-                "\n".join(("the nodes' states differ:", *differences, *omissions, _REMEDY)),
+                "\n".join(
+                    ("the nodes' states differ:", *differences, *omissions, *(self._effects() or [_REMEDY]))
+                ),
                 logs=self.last_words(),
             )
         if omissions:
@@ -333,14 +341,27 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     def _report(self) -> None:
         """Report the state machines' output, the unseen exceptions and the faults that never fired, each once."""
         __tracebackhide__ = True
-        with suppress(FileNotFoundError), (self.directory / OUTPUT_FILE).open("rb") as file:
-            file.seek(self._shown_bytes)
-            show_output(file.read().decode(errors="replace").rstrip(), "on the nodes")
-            self._shown_bytes = file.tell()
+        output = self._unshown_output()
+        self._shown_bytes += len(output)
+        show_output(output.decode(errors="replace").rstrip(), "on the nodes")
         outcomes = self._handles.watch.pop_outcomes(has_new_code=self._faults.is_upgraded)
         texts, self._unreported = self._unseen_texts(), []
+        if effects := _effects_in(output):
+            warnings.warn("\n".join(effects), NondeterminismWarning, stacklevel=3)
         warn_unseen(texts, stacklevel=4)
         report_misses(outcomes.values())
+
+    def _unshown_output(self) -> bytes:
+        with suppress(FileNotFoundError), (self.directory / OUTPUT_FILE).open("rb") as file:
+            file.seek(self._shown_bytes)
+            return file.read()
+        return b""
+
+    def _effects(self) -> list[str]:
+        """Return the nodes' reports of nondeterministic lines, also those that an earlier test has caused."""
+        with suppress(FileNotFoundError):
+            return _effects_in((self.directory / OUTPUT_FILE).read_bytes())
+        return []
 
     def _unseen_texts(self) -> list[str]:
         """Return a description of each exception that no caller has seen, and that has caused no warning yet."""
@@ -355,7 +376,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
 
     def _problems(self) -> list[str]:
         """Return what has gone wrong on the nodes, which may be the cause of a failed test."""
-        problems = [describe_unseen(self._unseen_texts())]
+        problems = [*self._effects(), describe_unseen(self._unseen_texts())]
         for host in self._cluster.members:
             if host.exit_code is not None:
                 last_line = host.last_words().rstrip().rpartition("\n")[2]
@@ -516,6 +537,12 @@ def raft_cluster(
     blocking._report()
 
 
+def _effects_in(output: bytes) -> list[str]:
+    """Return the different reports of nondeterministic lines in the nodes' output."""
+    lines = output.decode(errors="replace").splitlines()
+    return list(dict.fromkeys(line.partition(EFFECT_WARNING)[2] for line in lines if EFFECT_WARNING in line))
+
+
 def check_options(options: Mapping[str, object], *further: str) -> None:
     """Raise TypeError if the name of an option is neither one of `raft_cluster` nor among `further`."""
     _directory, *names = signature_of(raft_cluster).parameters
@@ -610,10 +637,13 @@ class SharedClusters:
         self._make_directory = make_directory
         self._running: list[tuple[dict[str, Any], RaftCluster]] = []
         self._stack = ExitStack()
+        self.defaults: Mapping[str, Any] = {}
+        self.on_start: Callable[[], object] = lambda: None
+        """Called when a cluster or a test has started."""
 
     def __call__(self, **options: Any) -> RaftCluster:
         """Return the cluster with these `raft_cluster` options, starting the cluster on first use."""
-        check_options(options)
+        check_options(options := {**self.defaults, **options})
         bound = signature_of(raft_cluster).bind(None, **options)
         bound.apply_defaults()
         for arguments, cluster in self._running:
@@ -621,6 +651,7 @@ class SharedClusters:
                 return cluster
         cluster = self._stack.enter_context(raft_cluster(self._make_directory(), **options))
         self._running.append((bound.arguments, cluster))
+        self.on_start()
         return cluster
 
     def __iter__(self) -> Iterator[RaftCluster]:

@@ -84,14 +84,14 @@ class Project:
         return self.root / os.path.expanduser(name)
 
 
-def find_project() -> Project | None:
-    """Return the nearest project in or above the working directory.
+def find_project(start: Path | None = None) -> Project | None:
+    """Return the nearest project in or above a folder, by default the working directory.
 
     Raises:
         BadAddress: a `pyproject.toml` that mentions `tool.raftlog` is malformed.
     """
     try:
-        start = Path.cwd()
+        start = start or Path.cwd()
     except OSError:  # the working directory was deleted
         return None
     for folder in (start, *start.parents):

@@ -22,12 +22,12 @@ _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 class Developer:
     """Use `with`. The cluster's directory is `data`, and calls go to the first node's HTTP port."""
 
-    def __init__(self, folder, *flags, has_terminal=False):
+    def __init__(self, folder, *flags, has_terminal=False, directory="data"):
         self.folder = folder
         self.shown = ""
         self._read_to = 0
         self._url = ""
-        command = ["-m", "raftlog", "cluster", "--dir", "data", *flags]
+        command = ["-m", "raftlog", "cluster", *(["--dir", directory] if directory else []), *flags]
         self._terminal, other_end = pty.openpty() if has_terminal else os.pipe()
         self.process = subprocess.Popen(
             [sys.executable, *(["-c", _CONTROLLING] if has_terminal else []), *command],

@@ -32,6 +32,8 @@ def test_a_timeout_loses_no_change_and_does_not_move_the_position(client):
     client.call(KeyValue.put, "a/1", "one")
     with BlockingWatch(client, "a/") as watch:
         assert watch.get().text == "one"
+        client.call(KeyValue.delete, "a/1")
+        assert watch.get().text is None
         with pytest.raises(TimeoutError):
             watch.get(BRIEF)
         client.call(KeyValue.put, "a/2", "two")

@@ -1,0 +1,78 @@
+"""`raftlog new`, and the project that it writes."""
+
+import json
+import os
+import sys
+import tomllib
+
+import pytest
+
+from raftlog.client.discovery import BEFORE_TESTS_VARIABLE
+from tests.support.developer import Developer
+from tests.support.processes import TIMEOUT, program_output, raftlog, run_program, succeed
+
+
+def test_the_name_becomes_a_package(tmp_path):
+    written = json.loads(succeed("new", tmp_path / "My Shop-2", "--json"))
+    assert written["machine"] == "my_shop_2.store:Store"
+    project = tomllib.loads((tmp_path / "My Shop-2/pyproject.toml").read_text())
+    assert (project["project"]["name"], project["tool"]["raftlog"]) == (
+        "my-shop-2",
+        {"machine": written["machine"]},
+    )
+
+
+@pytest.mark.parametrize("name", ["2shop", "lädchen", "json", "class", "raftlog", "tests", "msgspec"])
+def test_a_name_that_cannot_be_imported_is_rejected(tmp_path, name):
+    assert raftlog("new", tmp_path / name).code == 2
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_nothing_is_overwritten(tmp_path, monkeypatch):
+    (folder := tmp_path / "shop").mkdir()
+    monkeypatch.chdir(folder)
+    (folder / "README.md").write_text("mine")
+    (folder / "pyproject.toml").write_text("mine")
+    assert raftlog("new", ".").error.startswith("pyproject.toml exists already")
+    assert len(list(folder.iterdir())) == 2
+    (folder / "pyproject.toml").unlink()
+    assert "cd " not in succeed("new", ".")
+    assert (folder / "README.md").read_text() == "mine"
+    assert (folder / "shop/store.py").exists()
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.new_interpreters
+def test_the_project_passes_its_tests_and_the_linter(tmp_path):
+    succeed("new", folder := tmp_path / "shop")
+    for words in (["check", "--extend-select", "I,B,UP"], ["format", "--check"]):
+        program_output([sys.executable, "-m", "ruff", *words, "--no-cache"], cwd=folder)
+    done = run_program([sys.executable, "-m", "pytest", "-q", "-W", "error"], cwd=folder, timeout=5 * TIMEOUT)
+    assert "2 passed" in done.stdout, done.stdout
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_commands_and_clients_need_no_flags_anywhere_in_the_project(tmp_path):
+    succeed("new", folder := tmp_path / "shop")
+    with (folder / "pyproject.toml").open("r+") as file:
+        text = file.read().replace("[tool.raftlog]\n", "[tool.raftlog]\nnodes = 1\n")
+        file.seek(0)
+        file.write(text)
+    outside_tests = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
+    del outside_tests[BEFORE_TESTS_VARIABLE]
+
+    def python(*words):
+        return program_output([sys.executable, *words], cwd=folder / "tests", env=outside_tests)
+
+    with Developer(folder / "tests", directory=None) as developer:
+        developer.wait_for("raftlog.Client()")
+        assert "--dir" not in developer.shown
+        python("-m", "raftlog", "call", "put", "tea", "3")
+        assert len(json.loads(python("-m", "raftlog", "status", "--json"))["nodes"]) == 1
+        python("-m", "raftlog", "kill", "leader")
+        program = "import sys; sys.path += ['..']; import raftlog, shop.store as s; "
+        program += "print(raftlog.BlockingClient().call(s.Store.take, 'tea', 1))"
+        assert python("-c", program) == "2\n"
+    assert (folder / ".raftlog/cluster.json").exists()
