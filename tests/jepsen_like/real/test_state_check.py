@@ -65,6 +65,7 @@ def test_the_attributes_and_tables_that_differ_are_named(raft_cluster: RaftClust
     cause = raised.value.args[0]
     assert re.search(r"in 'updated' since .*\(state machine notes\)", cause), cause
     assert re.search(r"in 'processes' since .*\(state machine owners\.\d\)", cause), cause
+    assert "Notes.put (test_state_check.py, line 24) uses datetime.now()" in cause
     assert "'text'" not in cause
     assert "sql" not in cause
 
