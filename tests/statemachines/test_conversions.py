@@ -22,6 +22,8 @@ MINUTE = timedelta(minutes=1)
     [
         (KeyValue.put, ("k", "é"), ("k", "é".encode())),
         (KeyValue.put_with_ttl, ("k", "v", MINUTE, 3), ("k", b"v", 60_000, 3)),
+        (KeyValue.put_with_ttl, ("k", "", MINUTE, 0), ("k", b"", 60_000, 0)),
+        (KeyValue.compare_and_set, ("k", "", None), ("k", b"", None)),
         (KeyValue.set_ttl, ("k", timedelta(microseconds=1_000_001)), ("k", 1001)),
         (KeyValue.set_ttl, ("k", "1.009s"), ("k", 1009)),
         (KeyValue.set_ttl, ("k", None), ("k", None)),

@@ -2,6 +2,7 @@
 
 import asyncio
 import sys
+from itertools import permutations
 
 import pytest
 from opentelemetry import trace
@@ -10,7 +11,8 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 from raftlog import BlockingClient, CallFailed, MachineFault
-from raftlog.client.tracing import is_tracing, switched
+from raftlog.client.tracing import CallSpan, is_tracing, switched
+from raftlog.machine.result import Kind, Result
 from raftlog.testing.determinism_guard import outside
 from tests.raftlog.client.fake_cluster import FakeCluster, Register, Taken
 from tests.support.cluster import client_of, cluster_test
@@ -93,6 +95,13 @@ def test_a_blocking_call_belongs_to_the_trace_of_its_thread(spans):
     *calls, _ = spans()
     assert [result for _, result, _ in outline(calls)] == ["ok", "error", "ok"]
     assert {span.parent.span_id for span in calls} == {job.context.span_id}
+
+
+def test_a_batch_has_its_worst_result_in_any_order(spans):
+    for kinds in permutations((Kind.OK, Kind.ERROR, Kind.FAULT)):
+        with CallSpan(None, len(kinds)) as span:
+            span.record(Result(kind, b"") for kind in kinds)
+    assert outline(spans()) == [("raftlog call", "fault", "fault")] * 6
 
 
 def test_the_api_alone_is_no_tracing():

@@ -44,6 +44,18 @@ def test_a_timeout_loses_no_change_and_does_not_move_the_position(client):
     assert list(watch) == []
 
 
+def test_a_subscription_does_not_pass_an_event_that_comes_after_a_timeout(client):
+    with client.subscribe(Changed, prefix="e/", start=NOW) as subscription:
+        with pytest.raises(TimeoutError):
+            subscription.get(BRIEF)
+        client.call(KeyValue.put, "e/1", "one")
+        wait_until(lambda: subscription._fetch is None or subscription._fetch.done())
+        with client.subscribe(Changed, prefix="e/", start=subscription.position) as resumed:
+            client.call(KeyValue.put, "e/2", "two")
+            assert resumed.get().text == "one"
+        assert subscription.get().text == "one"
+
+
 def test_now_is_the_moment_of_the_call(client):
     client.call(KeyValue.put, "b/1", "old")
     with BlockingWatch(client, "b/", start=NOW) as watch:

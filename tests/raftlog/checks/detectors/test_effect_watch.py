@@ -164,6 +164,12 @@ def test_tables_logging_the_context_and_finalizers_are_no_effects(shown, tmp_pat
     assert sys.getprofile() is None
 
 
+def test_an_effect_after_a_garbage_collection_is_reported(shown):
+    gc.collect(0)
+    run(Applier(Worldly), Log(), Worldly.rare)
+    assert len(shown) == 1
+
+
 def test_a_recursion_ends_at_the_same_depth_as_on_a_follower(shown):
     follower = Applier(Worldly).apply(Log().entry(sessionless(encode_call(Worldly.do, "recurse"))))
     assert run(Applier(Worldly), Log(), Worldly.do, "recurse") == follower
