@@ -139,7 +139,7 @@ def _write_mapping(base: Any, target: MutableMapping[Any, Any], contents: dict[A
 
 def _write_sequence(target: MutableSequence[Any], contents: Iterable[Any]) -> None:
     target.clear()
-    target.extend(contents)
+    getattr(target, "update", target.extend)(contents)  # a `SortedList` rejects `extend`
 
 
 def _write_set(base: Any, target: MutableSet[Any], contents: Iterable[Any]) -> None:

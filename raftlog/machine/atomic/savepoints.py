@@ -10,7 +10,7 @@ Garbage may keep a row exposed on one replica only. No result depends on that, b
 restoring an image touches nothing but the objects that have changed.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, compress
 from operator import attrgetter
@@ -53,7 +53,7 @@ class Savepoint:
         assert isinstance(transaction, SweepingTransaction), "the level selects the transaction"
         savepoints = transaction.savepoints = transaction.savepoints or Savepoints(transaction)
         assert isinstance(savepoints, Savepoints), "there is no other undo log"
-        self._entered.append((savepoints, savepoints.begin()))
+        self._entered.append((savepoints, savepoints.begin(vars(self._machine).values())))
         savepoints.on_rollback(self._context._savepoint())
         savepoints.on_rollback(partial(_restore_members, vars(self._machine), vars(self._machine).copy()))
 
@@ -71,10 +71,14 @@ class _Block:
 
     __slots__ = ("assigned", "attributes", "checks", "first_image", "images", "undos")
 
-    def __init__(self, transaction: SweepingTransaction, exposed: dict[Row, Slot]) -> None:
+    def __init__(
+        self, transaction: SweepingTransaction, exposed: dict[Row, Slot], members: Iterable[Any]
+    ) -> None:
         self.attributes = transaction.attributes.copy()
         self.checks = transaction.checks
-        self.first_image = ObjectImage(chain(self.attributes.values(), map(_value, exposed.values())))
+        self.first_image = ObjectImage(
+            chain(self.attributes.values(), map(_value, exposed.values()), members)
+        )
         self.images: dict[Row | str, ObjectImage | None] = dict.fromkeys(exposed)
         """The images of rows and attributes, the oldest first. None for a row in `first_image`."""
         self.assigned: dict[Row, RowState] = {}
@@ -97,9 +101,10 @@ class Savepoints:
         self._max_exposed = MIN_EXPOSED
         self.fetched: dict[Row, int] = {}
 
-    def begin(self) -> _Block:
+    def begin(self, members: Iterable[Any]) -> _Block:
+        """Open a block. The state machine's `members` include the values of its cached properties."""
         self._seal_if_due()
-        self._blocks.append(block := _Block(self._transaction, self._exposed_slots()))
+        self._blocks.append(block := _Block(self._transaction, self._exposed_slots(), members))
         return block
 
     def end(self, block: _Block, *, rolls_back: bool) -> None:

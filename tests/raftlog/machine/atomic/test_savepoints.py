@@ -15,7 +15,7 @@ import attrs
 import msgspec
 import pytest
 from pydantic import BaseModel, ConfigDict, PrivateAttr
-from sortedcontainers import SortedDict
+from sortedcontainers import SortedDict, SortedList
 
 from raftlog import Context, Event, Machine, Table, TableLimitExceeded, command, query
 from raftlog.checks.detectors.key_access import watching_keys
@@ -229,6 +229,23 @@ def test_objects_from_before_and_within_a_block_stay_part_of_the_state():
     assert (shop.orders, shop.log) == ({0: Order(0, [0]), 1: Order(1, [1, 9]), 2: Order(2, [2, 9])}, [9])
 
 
+def test_a_cached_property_from_before_a_block_is_restored():
+    class Indexed(Shop):
+        @cached_property
+        def ids(self) -> set[int]:
+            return set(self.orders)
+
+    def work(context):
+        assert shop.ids == set()
+        with suppress(Undo), context.savepoint():
+            shop.orders[1] = Order(1)
+            shop.ids.add(1)
+            raise Undo
+        assert shop.ids == set()
+
+    in_command(shop := Indexed(), work)
+
+
 def touch_others(shop):
     """Use enough rows for the transaction to seal those that the test does not refer to."""
     for id in range(10, 100):
@@ -297,11 +314,13 @@ class Kinds(Runner):
     ordered: dict[str, int]
     by_key: dict[str, int]
     recent: list[int]
+    ranked: list[int]
 
     def __init__(self) -> None:
         self.rows[1] = Model(), Struct(0, bytearray(b"a")), Slotted(0, {1})
         self.groups, self.counts, self.recent = defaultdict(list, a=[1]), Counter("ab"), deque([1, 2], 2)
         self.ordered, self.by_key = OrderedDict(b=1, a=2), SortedDict(b=1, c=2)
+        self.ranked = SortedList([1, 3])
 
 
 def test_every_kind_of_value_is_restored():
@@ -320,6 +339,7 @@ def test_every_kind_of_value_is_restored():
             machine.ordered.move_to_end("b")
             machine.by_key["a"] = machine.by_key.pop("c")
             machine.recent.append(3)
+            machine.ranked.add(2)
             raise Undo
         assert (model.model_fields_set, model._private, list(machine.by_key)) == (set(), 0, ["b", "c"])
 
