@@ -356,8 +356,8 @@ class BlockingStream(Generic[T]):
     def __init__(self, run: Run, stream: AsyncIterator[T]) -> None:
         self._run = run
         self._stream = stream
-        self._fetch: asyncio.Task[T] | None = None
-        """Waits for the next item. It outlasts a timeout, because cancelling would end an async generator."""
+        self._fetch: asyncio.Task[Any] | None = None
+        """Waits for the next item. It outlasts a timeout, because cancelling ends a generator or a connection."""
         self._is_closed = False
 
     def __enter__(self) -> Self:
@@ -393,10 +393,17 @@ class BlockingStream(Generic[T]):
             self._run(self._close())
 
     async def _next(self, timeout: float | None) -> T:
+        item: T = await self._fetched(partial(_next, self._stream), timeout)
+        return item
+
+    async def _fetched(
+        self, fetch_next: Callable[[], Coroutine[Any, Any, Any]], timeout: float | None
+    ) -> Any:
+        """Return the result of the fetch that a timeout has left behind, or else of a new fetch."""
         if self._is_closed:
             raise StopAsyncIteration
         if (fetch := self._fetch) is None:
-            fetch = self._fetch = asyncio.create_task(_next(self._stream))
+            fetch = self._fetch = asyncio.create_task(fetch_next())
             fetch.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may ask again
         try:
             await asyncio.wait([fetch], timeout=timeout)
@@ -411,9 +418,13 @@ class BlockingStream(Generic[T]):
             raise StopAsyncIteration
         return fetch.result()
 
-    async def _close(self) -> None:
-        if (fetch := self._fetch) is not None and fetch.cancel():
+    async def _cancel_fetch(self) -> None:
+        fetch, self._fetch = self._fetch, None
+        if fetch is not None and fetch.cancel():
             await asyncio.wait([fetch])
+
+    async def _close(self) -> None:
+        await self._cancel_fetch()
         if (
             close := getattr(self._stream, "aclose", None) or getattr(self._stream, "close", None)
         ) is not None:
@@ -426,18 +437,29 @@ class BlockingSubscription(BlockingStream[EventT]):
     def __init__(self, run: Run, subscription: Subscription[EventT]) -> None:
         super().__init__(run, subscription)
         self._subscription = subscription
+        self._position_at_timeout: Position | None = None
+        """Stands in for the subscription's position, which a fetch may be changing on the client's thread."""
 
     async def _next(self, timeout: float | None) -> EventT:
-        if timeout is None:
-            return await anext(self._subscription)
-        # A subscription survives a cancellation, and its position must not pass an event that nobody has received.
-        async with asyncio.timeout(timeout):
-            return await anext(self._subscription)
+        self._position_at_timeout = None
+        if timeout is not None or self._fetch is not None:
+            try:
+                # The fetch takes no event, so the position cannot pass an event that nobody has received.
+                await self._fetched(self._subscription._wait_for_event, timeout)
+            except TimeoutError:
+                self._position_at_timeout = self._subscription.position
+                raise
+        return await anext(self._subscription)
+
+    async def _batch(self) -> Batch[EventT]:
+        self._position_at_timeout = None
+        await self._cancel_fetch()  # which would not end for an empty batch
+        return await self._subscription.batch()
 
     @property
     def position(self) -> Position:
         """The position to resume from: just after the last delivered event."""
-        return self._subscription.position
+        return self._subscription.position if self._position_at_timeout is None else self._position_at_timeout
 
     @property
     def at(self) -> Position:
@@ -457,7 +479,7 @@ class BlockingSubscription(BlockingStream[EventT]):
     def batch(self) -> Batch[EventT]:
         """Wait for the next batch of events, which may be empty. Raise `StopIteration` once closed."""
         try:
-            return self._run(self._subscription.batch())
+            return self._run(self._batch())
         except StopAsyncIteration:
             raise StopIteration from None
 

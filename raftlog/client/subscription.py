@@ -267,6 +267,11 @@ class Subscription(Generic[E]):
         self._position = self._next
         return Batch(events, positions, self.position)
 
+    async def _wait_for_event(self) -> None:
+        """Wait until an event is buffered, without delivering it. Raises like `__anext__`."""
+        while not self._received:
+            await self._receive()
+
     def _decode(self, row: Emitted) -> E:
         try:
             return self._decoders[row.kind](row.body)

@@ -1,6 +1,7 @@
 """`BlockingWatch` and the streams behind it: timeouts that lose nothing, and a stop from another thread."""
 
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -49,11 +50,29 @@ def test_a_subscription_does_not_pass_an_event_that_comes_after_a_timeout(client
         with pytest.raises(TimeoutError):
             subscription.get(BRIEF)
         client.call(KeyValue.put, "e/1", "one")
-        wait_until(lambda: subscription._fetch is None or subscription._fetch.done())
+        wait_until(subscription._fetch.done)
         with client.subscribe(Changed, prefix="e/", start=subscription.position) as resumed:
             client.call(KeyValue.put, "e/2", "two")
             assert resumed.get().text == "one"
         assert subscription.get().text == "one"
+
+
+@pytest.mark.parametrize("then", ["get", "batch"])
+def test_a_subscription_makes_progress_although_each_wait_is_too_short(client, then):
+    with client.subscribe(Changed, prefix="f/", start=NOW) as subscription:
+
+        def poll():
+            with suppress(TimeoutError):
+                return subscription.get(0)
+
+        client.call(KeyValue.put, "f/1", "one")
+        assert wait_until(poll).text == "one"
+        assert poll() is None
+        position = subscription.position
+        client.call(KeyValue.put, "f/2", "two")
+        [event] = [subscription.get()] if then == "get" else wait_until(lambda: subscription.batch().events)
+        assert event.text == "two"
+        assert subscription.position != position
 
 
 def test_now_is_the_moment_of_the_call(client):
