@@ -40,7 +40,7 @@ _SHARED_BY_SCOPE = {"module": "_module_raft_clusters", "session": "shared_raft_c
 _shared: "list[SharedClusters]" = []
 """The shared clusters whose fixture scope is currently active."""
 _fixtures_of_test: list[str] = []
-_BEFORE_TESTS = "RAFTLOG_BEFORE_TESTS"
+_TEST_FOLDERS = "RAFTLOG_TEST_FOLDERS"
 """See `raftlog.client.discovery`, which is too slow to import in every run of pytest."""
 
 
@@ -71,13 +71,14 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the marks, and export settings to the environment, where direct calls of `simulate` see them."""
     config.addinivalue_line("markers", SIMULATE)
     config.addinivalue_line("markers", RAFT_CLUSTER)
-    earlier = os.environ.get(_BEFORE_TESTS)  # of an outer run of pytest
+    earlier = os.environ.get(_TEST_FOLDERS)  # of an outer run of pytest
     config.add_cleanup(
-        partial(os.environ.update, {_BEFORE_TESTS: earlier})
+        partial(os.environ.update, {_TEST_FOLDERS: earlier})
         if earlier
-        else partial(_unset_env, _BEFORE_TESTS)
+        else partial(_unset_env, _TEST_FOLDERS)
     )
-    _record_own_clusters(config)
+    folders = [str(folder.resolve()) for folder in (config.rootpath, config.invocation_params.dir)]
+    os.environ[_TEST_FOLDERS] = json.dumps(folders)
     seed, max_seeds = config.getoption("--simulate-seed"), config.getoption("--simulate-seeds")
     if (seed is not None and seed < 0) or (max_seeds is not None and max_seeds < 1):
         raise pytest.UsageError("--simulate-seed takes a seed from 0 on, --simulate-seeds a number from 1 on")
@@ -105,15 +106,8 @@ def _offer_terminal(config: pytest.Config) -> None:
         config.add_cleanup(stack.close)
 
 
-def _record_own_clusters(config: pytest.Config) -> None:
-    """Record what leads to the developer's own clusters, so that no `Client()` of a test reaches them."""
-    folders = [str(folder.resolve()) for folder in (config.rootpath, config.invocation_params.dir)]
-    os.environ[_BEFORE_TESTS] = json.dumps({"nodes": os.environ.get("RAFTLOG_NODES", ""), "folders": folders})
-
-
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """Record what tests could change: `RAFTLOG_NODES`, which an import may have set, and coverage.py's directory."""
-    _record_own_clusters(session.config)
+def pytest_collection_finish() -> None:
+    """Record coverage.py's directory, which tests could change."""
     if "coverage" in sys.modules:
         importlib.import_module("jepsen_like.util.coverage_support")
 

@@ -215,7 +215,7 @@ class ApplicationFaults(ABC, Generic[H]):
     ) -> H:
         if times < 1:
             raise ValueError(f"times must be 1 or more, not {times}")
-        if share is not None and not 0 < share <= 1:
+        if share is not None and (type(share) not in (int, float) or not 0 < share <= 1):
             raise ValueError(f"share must be above 0 and at most 1, such as 0.1, not {share}")
         if share is not None and times > 1:
             raise ValueError("give either times or share: a share is lost until the fault ends")

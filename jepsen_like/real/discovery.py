@@ -30,7 +30,8 @@ def announce(cluster: RaftCluster | None) -> None:
     """Let clients without addresses find this cluster, or none. Those that are open on another cluster close."""
     global _last_announced  # noqa: PLW0603
     if cluster is None:
-        os.environ.pop(TEST_CLUSTER_VARIABLE, None)
+        if os.environ.get(TEST_CLUSTER_VARIABLE) == _last_announced:  # a user's own value stays
+            del os.environ[TEST_CLUSTER_VARIABLE]
         return
     tls = None
     if cluster._cluster.credentials is not None:

@@ -34,6 +34,8 @@ from raftlog.client.cluster_file import (
     ClusterFailed,
     ClusterFile,
     NodeEntry,
+    copy_warning,
+    record_location,
     reserve_ports,
 )
 from raftlog.core.ids import ClusterId, NodeId
@@ -175,6 +177,10 @@ class LocalCluster:
             if reason := why_not_importable(MachineFlag.parse(flag).spec):
                 raise ClusterFailed(reason)
         cluster_file = self._load_cluster_file()
+        if (warning := copy_warning(self.directory)) is None:
+            record_location(self.directory)
+        else:
+            self._on_event(f"warning: {warning}")
         (self.directory / ACCEPT_FILE).unlink(missing_ok=True)  # left by a `raftlog restart` that was killed
         if (warning := nesting_warning(self.directory)) is not None:
             self._on_event(f"warning: {warning}")
@@ -611,6 +617,9 @@ class LocalCluster:
         elif self._is_fresh:
             self._delete_data()
             founders = tuple(NodeEntry(node.name, node.address) for node in cluster_file.nodes[: self._nodes])
+            if copy_warning(self.directory) is not None:
+                ports = zip(founders, reserve_ports(len(founders)), strict=True)
+                founders = tuple(NodeEntry(node.name, f"{LOCALHOST}:{port}") for node, port in ports)
             cluster_file = ClusterFile(FORMAT, founders, self._first_machine or cluster_file.machine)
         else:
             return cluster_file

@@ -31,6 +31,7 @@ from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
 from raftlog.machine.typed_machine import Machine
+from raftlog.transport.address import BadAddress
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.tls import TlsFiles
@@ -299,7 +300,11 @@ class BlockingClient(BlockingCalls):
 
     def health(self, timeout: Duration = 3.0) -> Health:
         """Check whether the cluster serves this client, like `Client.health`."""
-        return self._run(self._client.health(timeout))
+        try:
+            client = self._client
+        except BadAddress as error:  # the client opens now, and finds no cluster
+            return Health((str(error),))
+        return self._run(client.health(timeout))
 
     def pipeline(self) -> "BlockingPipeline":
         """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`."""
@@ -357,7 +362,7 @@ class BlockingStream(Generic[T]):
         self._run = run
         self._stream = stream
         self._fetch: asyncio.Task[Any] | None = None
-        """Waits for the next item. It outlasts a timeout, because cancelling ends a generator or a connection."""
+        """Waits for the next item. It outlasts a timeout or Ctrl-C, because cancelling would end the stream."""
         self._is_closed = False
 
     def __enter__(self) -> Self:
@@ -372,19 +377,22 @@ class BlockingStream(Generic[T]):
         return self
 
     def __next__(self) -> T:
-        return self.get()
+        try:
+            return self._run(self._next(None))
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def get(self, timeout: Duration | None = None) -> T:
         """Return the next item.
 
         Raises:
-            TimeoutError: no item has come in time. The stream goes on, and loses nothing.
-            StopIteration: the stream has ended, or was closed.
+            TimeoutError: no item has come in time. The stream goes on and loses nothing, as after Ctrl-C.
+            EOFError: the stream has ended, or was closed.
         """
         try:
             return self._run(self._next(to_seconds(timeout)))
         except StopAsyncIteration:
-            raise StopIteration from None
+            raise EOFError("the stream has ended, or was closed") from None
 
     def close(self) -> None:
         """End the stream, and with it the loop of a thread that waits for an item."""
@@ -405,12 +413,7 @@ class BlockingStream(Generic[T]):
         if (fetch := self._fetch) is None:
             fetch = self._fetch = asyncio.create_task(fetch_next())
             fetch.add_done_callback(lambda done: done.cancelled() or done.exception())  # nobody may ask again
-        try:
-            await asyncio.wait([fetch], timeout=timeout)
-        except asyncio.CancelledError:  # Ctrl-C
-            if fetch.cancel():
-                self._fetch = None
-            raise
+        await asyncio.wait([fetch], timeout=timeout)
         if not fetch.done():
             raise TimeoutError(f"nothing has come within {timeout:g} s")
         self._fetch = None
@@ -446,7 +449,7 @@ class BlockingSubscription(BlockingStream[EventT]):
             try:
                 # The fetch takes no event, so the position cannot pass an event that nobody has received.
                 await self._fetched(self._subscription._wait_for_event, timeout)
-            except TimeoutError:
+            except (TimeoutError, asyncio.CancelledError):
                 self._position_at_timeout = self._subscription.position
                 raise
         return await anext(self._subscription)

@@ -1,5 +1,6 @@
 """The file `cluster.json`, which lists the nodes of a cluster on the local host, and the choice of ports for them."""
 
+import os
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,8 @@ from raftlog.util.fsync import sync_file
 from raftlog.util.text import decode_text, read_file
 
 FILE = "cluster.json"
+LOCATION_FILE = ".location"
+"""Has the path at which the directory has last run its cluster."""
 FORMAT = 1
 DEFAULT_NODES = 3
 LOCALHOST = "127.0.0.1"
@@ -104,6 +107,27 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             sync_directory(directory)
         except OSError as error:
             raise ClusterFailed(f"{directory} cannot be used: {error.strerror}") from None
+
+
+def record_location(directory: Path) -> None:
+    """Record that the addresses in a directory's cluster file belong to this directory, and not to its copies."""
+    with suppress(OSError):
+        (directory / LOCATION_FILE).write_bytes(os.fsencode(directory.resolve()))
+
+
+def copy_warning(directory: Path) -> str | None:
+    """Return a warning if a directory is a copy of a cluster that still exists, and has that cluster's addresses."""
+    with suppress(OSError, ValueError, ClusterFailed):
+        original = Path(os.fsdecode((directory / LOCATION_FILE).read_bytes()))
+        if original.is_absolute() and not original.samefile(directory):
+            files = filter(None, map(ClusterFile.read, (directory, original)))
+            addresses = [node.address for file in files for node in file.nodes]
+            if len(set(addresses)) < len(addresses):
+                return (
+                    f"{directory} is a copy of {original}, so its addresses can lead to that cluster: "
+                    "`raftlog cluster --fresh` gives the copy an empty cluster of its own"
+                )
+    return None
 
 
 def free_ports(count: int) -> list[int]:

@@ -12,6 +12,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.client.cluster_file import copy_warning
 from raftlog.transport.address import BadAddress
 from raftlog.transport.tls import TlsFiles
 from raftlog.util.text import NotText, decode_text
@@ -19,9 +20,9 @@ from raftlog.util.text import NotText, decode_text
 NODES_VARIABLE: Final = "RAFTLOG_NODES"
 """Names a cluster by its addresses, with commas between them, or by the directory of a local cluster."""
 TEST_CLUSTER_VARIABLE: Final = "RAFTLOG_TEST_CLUSTER"
-"""Has a `FoundCluster` as JSON while a test has a cluster. Programs that the test starts inherit the variable."""
-BEFORE_TESTS_VARIABLE: Final = "RAFTLOG_BEFORE_TESTS"
-"""Has a `BeforeTests` as JSON while pytest runs."""
+"""Names a test's cluster like `NODES_VARIABLE`, or as the JSON of a `FoundCluster`. Subprocesses inherit it."""
+TEST_FOLDERS_VARIABLE: Final = "RAFTLOG_TEST_FOLDERS"
+"""Has the folders of the test run as JSON while pytest runs. The projects around and in them are the developer's."""
 PROJECT_FILE: Final = "pyproject.toml"
 DEFAULT_DIRECTORY: Final = ".raftlog"
 
@@ -46,21 +47,6 @@ class FoundCluster(msgspec.Struct, frozen=True):
         return TlsFiles(ca, cert, key, token=self.tls.get("token", ""))
 
 
-class BeforeTests(msgspec.Struct, frozen=True):
-    """What leads to the developer's own clusters, which no test may reach by accident."""
-
-    nodes: str
-    """The value of `NODES_VARIABLE` before the first test."""
-    folders: tuple[str, ...]
-    """The folders of the test run. The projects around and in them are the developer's."""
-
-    def owns(self, project: "Project") -> bool:
-        root = project.root.resolve()
-        return any(
-            root.is_relative_to(folder) or Path(folder).is_relative_to(root) for folder in self.folders
-        )
-
-
 @dataclass(frozen=True, slots=True)
 class Project:
     """A folder whose `pyproject.toml` has the table `[tool.raftlog]`."""
@@ -82,6 +68,11 @@ class Project:
                 f'{self.file}: `dir` in [tool.raftlog] must be a path, such as "{DEFAULT_DIRECTORY}"'
             )
         return self.root / os.path.expanduser(name)
+
+    def overlaps(self, folder: str) -> bool:
+        """Return whether the project lies in a folder, or the folder in the project."""
+        root = self.root.resolve()
+        return root.is_relative_to(folder) or Path(folder).is_relative_to(root)
 
 
 def find_project(start: Path | None = None) -> Project | None:
@@ -113,23 +104,26 @@ def find_cluster() -> FoundCluster:
         NoCluster: there is no such cluster. The message says how to name one.
         BadAddress: the project's file is malformed.
     """
-    named = os.environ.get(NODES_VARIABLE, "").strip()
-    before_tests = _before_tests(named)
-    if named and (before_tests is None or named != before_tests.nodes.strip()):
-        return FoundCluster(named, is_directory=":" not in named)
-    if described := os.environ.get(TEST_CLUSTER_VARIABLE):
-        return msgspec.json.decode(described, type=FoundCluster)
+    # In a test, nothing shows who has set `NODES_VARIABLE`: the application may load a `.env` file at any time.
+    test_folders = _test_folders()
+    for variable in (TEST_CLUSTER_VARIABLE, NODES_VARIABLE)[: 2 if test_folders is None else 1]:
+        if (named := os.environ.get(variable, "").strip()).startswith("{"):
+            return msgspec.json.decode(named, type=FoundCluster)
+        if named:
+            return FoundCluster(named, is_directory=":" not in named)
     project = find_project()
-    if before_tests is not None and (project is None or before_tests.owns(project)):
+    if test_folders is not None and (project is None or any(map(project.overlaps, test_folders))):
         raise NoCluster(
             "this test has no cluster, and must not reach your own: request the fixture `raft_cluster` before the "
-            "client opens, or give the client its addresses"
+            f"client opens, or name the test's cluster in {TEST_CLUSTER_VARIABLE}. Tests ignore {NODES_VARIABLE}"
         )
     if project is None:
         raise NoCluster(
             f"no cluster is named: give the addresses of its nodes, set {NODES_VARIABLE}, or work in a project whose "
             f"{PROJECT_FILE} has [tool.raftlog], such as one from `raftlog new`"
         )
+    if (warning := copy_warning(project.directory)) is not None:
+        raise NoCluster(warning)
     return FoundCluster(str(project.directory), is_directory=True)
 
 
@@ -149,13 +143,12 @@ def start_command(directory: Path) -> str:
     return f"raftlog cluster --dir {shlex.quote(str(directory))}"
 
 
-def _before_tests(named: str) -> BeforeTests | None:
-    """Return the record of the pytest plugin, or None outside tests."""
-    if recorded := os.environ.get(BEFORE_TESTS_VARIABLE):
-        return msgspec.json.decode(recorded, type=BeforeTests)
-    # Without the plugin, nothing shows which clusters are a test's own.
-    is_in_pytest = "pytest" in sys.modules and "PYTEST_VERSION" in os.environ
-    return BeforeTests(named, (os.sep,)) if is_in_pytest else None
+def _test_folders() -> list[str] | None:
+    """Return the folders that the pytest plugin has recorded, or None outside tests."""
+    if recorded := os.environ.get(TEST_FOLDERS_VARIABLE):
+        return msgspec.json.decode(recorded, type=list[str])
+    # Without the plugin, nothing shows which projects are a test's own.
+    return [os.sep] if "pytest" in sys.modules and "PYTEST_VERSION" in os.environ else None
 
 
 def _settings_in(content: bytes, file: Path) -> Mapping[str, object] | None:

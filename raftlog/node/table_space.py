@@ -91,7 +91,7 @@ class TableSpace:
         if (folder := self._context.scratch) is None or (size := self.size) < scratch_space.MIN_RESERVE_BYTES:
             return
         wanted = min(scratch_space.MAX_RESERVE_BYTES, 1 << size.bit_length())
-        if (self._context.free_bytes() or 0) < 3 * wanted:
+        if (self._context.free_bytes() or 0) < 3 * wanted or self._replica.snapshot_schedule.is_writing:
             self._reserve_bytes = 0
         elif wanted > self._reserve_bytes:
             self._reserve_bytes = wanted

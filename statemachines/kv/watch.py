@@ -188,14 +188,15 @@ class BlockingWatch:
         return self
 
     def __next__(self) -> Changed:
-        return self.get()
+        change, self.position = next(self._changes)
+        return change
 
     def get(self, timeout: Duration | None = None) -> Changed:
         """Return the next change.
 
         Raises:
             TimeoutError: no key has changed in time. The watch goes on, and misses nothing.
-            StopIteration: the watch was closed.
+            EOFError: the watch was closed.
         """
         change, self.position = self._changes.get(timeout)
         return change

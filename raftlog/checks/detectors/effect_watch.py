@@ -15,15 +15,15 @@ from functools import cache
 from itertools import takewhile
 from pathlib import Path
 from traceback import walk_stack
-from types import FrameType
+from types import BuiltinFunctionType, FrameType
 from typing import Any, Final
 
 from raftlog.checks.detectors.side_effects import (
     CLOCK_ADVICE,
-    EXEMPT_PACKAGES,
     RANDOM_ADVICE,
     describe_effect,
     effect_of,
+    is_exempt_code,
     is_user_code,
     package_of,
 )
@@ -66,6 +66,8 @@ class EffectWatch:
         self._user_packages: set[str] = set()
         """The packages of the watched classes, which count as users' code even if they are installed."""
         self._reported: set[tuple[str, int]] = set()
+        self._deferred: dict[tuple[str, int], str] = {}
+        """Findings to report at the end of the run, unless their lines have other findings by then."""
         self._unshown: list[str] = []
         self._is_collecting = False
         gc.callbacks.append(self._on_collection)
@@ -120,7 +122,7 @@ class EffectWatch:
                     sys.setprofile(None)
                 elif not _is_own(frame.f_code.co_filename):
                     with suppress(Exception):  # an exception would reach the command
-                        if (effect := effect_of(frame, event, arg)) is not None:
+                        if effect := effect_of(frame, event, arg) or _clock_in_model(frame, event):
                             on_effect(frame, *effect)
 
         def on_effect(frame: FrameType, call_name: str, advice: str) -> None:
@@ -129,7 +131,7 @@ class EffectWatch:
             )
             if not is_building:
                 self._on_effect(stack, call_name, advice)
-            elif advice.startswith((CLOCK_ADVICE, RANDOM_ADVICE)):
+            elif CLOCK_ADVICE in advice or RANDOM_ADVICE in advice:
                 self._on_effect(stack, call_name, _BUILDING_ADVICE)
 
         sys.setprofile(on_event)
@@ -139,6 +141,8 @@ class EffectWatch:
             if sys.getprofile() is on_event:
                 sys.setprofile(None)
             credit.events = left
+            while self._deferred:
+                self._report(*self._deferred.popitem())
 
     def _on_effect(self, stack: Sequence[FrameType], call_name: str, advice: str) -> None:
         """Report an effect if users' code has caused it. `stack` begins with the innermost frame."""
@@ -151,12 +155,21 @@ class EffectWatch:
             for depth, caller in enumerate(callers)
             if is_user_code(caller) or package_of(caller) in self._user_packages
         ]
-        if not users or any(package_of(caller) in EXEMPT_PACKAGES for caller in stack):
+        if not users or any(map(is_exempt_code, stack)):
             return
-        place = stack[users[0]].f_code.co_filename, stack[users[0]].f_lineno
+        # The `__init__` of every dataclass has the same file name.
+        line = next((each for each in users if stack[each].f_code.co_filename != "<string>"), users[0])
+        place = stack[line].f_code.co_filename, stack[line].f_lineno
+        if place not in self._reported:
+            text = describe_effect(stack[: users[-1] + 1], call_name, advice)
+            if users[0] and advice == CLOCK_ADVICE:  # a library may only be timing a request, which says more
+                self._deferred.setdefault(place, text)
+            else:
+                self._report(place, text)
+
+    def _report(self, place: tuple[str, int], text: str) -> None:
         if place not in self._reported:
             self._reported.add(place)
-            text = describe_effect(stack[: users[-1] + 1], call_name, advice)
             self._log(text)
             self._unshown.append(text + _CONTEXT_HINT * ("context." in text.rpartition(" uses ")[2]))
             self._show_findings()
@@ -168,6 +181,19 @@ class EffectWatch:
 
     def _on_collection(self, phase: str, info: object) -> None:
         self._is_collecting = phase == "start"
+
+
+def _clock_in_model(frame: FrameType, event: str) -> tuple[str, str] | None:
+    """Find a clock among the default factories of a pydantic model. Compiled code calls them, unseen by the hook."""
+    if event != "call" or frame.f_code.co_qualname != "BaseModel.__init__":
+        return None
+    given = frame.f_locals["data"]
+    for name, field in type(frame.f_locals["self"]).model_fields.items():
+        factory = getattr(field.default_factory, "func", field.default_factory)
+        if isinstance(factory, BuiltinFunctionType) and name not in given and not field.validation_alias:
+            if (effect := effect_of(frame, "c_call", factory)) is not None:
+                return effect[0], f"in the default_factory of `{name}`, {effect[1]}"
+    return None
 
 
 @cache

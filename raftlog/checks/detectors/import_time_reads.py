@@ -23,10 +23,10 @@ from typing import Any, Final, Self
 import msgspec
 
 from raftlog.checks.detectors.side_effects import (
-    EXEMPT_PACKAGES,
     READS_ARGUMENTS,
     WatchedArguments,
     effect_of,
+    is_exempt_code,
     is_user_code,
     package_of,
     restore_profiler,
@@ -108,7 +108,7 @@ class ImportWatch:
             return
         outer = frame.f_back if frame.f_code in READS_ARGUMENTS else frame
         while outer is not None:
-            if package_of(outer) in EXEMPT_PACKAGES or package_of(outer) == "raftlog":
+            if is_exempt_code(outer) or package_of(outer) == "raftlog":
                 return
             class_name = "" if outer.f_code.co_name == "<module>" else outer.f_locals.get("__qualname__")
             if is_user_code(outer) and class_name is not None:

@@ -326,9 +326,9 @@ def _argument_count(caller: FrameType) -> int | None:
 
 
 def _is_exempt(frame: FrameType | None) -> bool:
-    """Return whether `debugging` or an `EXEMPT_PACKAGES` package is on the stack between a frame and the detector."""
+    """Return whether `debugging` or exempt code is on the stack between a frame and the detector."""
     while frame is not None and frame.f_code is not EffectDetector.run.__code__:
-        if package_of(frame) in EXEMPT_PACKAGES or _module(frame) == debugging.__name__:
+        if is_exempt_code(frame) or _module(frame) == debugging.__name__:
             return True
         frame = frame.f_back
     return False
@@ -384,6 +384,11 @@ def _module(frame: FrameType) -> str:
 def package_of(frame: FrameType) -> str:
     """Return the top-level package of the code that runs in a frame."""
     return _module(frame).partition(".")[0]
+
+
+def is_exempt_code(frame: FrameType) -> bool:
+    """Return whether a frame runs code whose effects do not reach a command's result."""
+    return package_of(frame) in EXEMPT_PACKAGES or _module(frame) == "pydantic.plugin._loader"
 
 
 def is_user_code(frame: FrameType) -> bool:

@@ -61,7 +61,10 @@ def command(invocation: Invocation, folder: Path) -> None:
         if not (path in _OPTIONAL and (folder / path).exists())
     }
     if taken := [path for path in texts if path.exists() or path.is_symlink()]:
-        raise CommandFailed(f"{taken[0]} exists already: choose another name. Nothing was written")
+        advice = "choose another name"
+        if taken[0].name == "pyproject.toml":
+            advice += ', or add to that file the table [tool.raftlog] with machine = "module:Class"'
+        raise CommandFailed(f"{taken[0]} exists already: {advice}. Nothing was written")
     for path, text in texts.items():
         path.parent.mkdir(parents=True, exist_ok=True)
         with path.open("x", encoding="utf-8") as file:

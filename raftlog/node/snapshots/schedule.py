@@ -380,6 +380,10 @@ class SnapshotSchedule:
                 return manifest
         return None
 
+    @property
+    def is_writing(self) -> bool:
+        return not self._idle.is_set()
+
     def is_writing_checkpoint(self, id: int) -> bool:
         """Return whether the state at a checkpoint is captured, and its snapshot is not finished."""
         return self._entry_of(id) in (self._writing_checkpoint, *(each.entry for each in self._captured))

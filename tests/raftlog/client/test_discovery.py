@@ -1,17 +1,18 @@
 """Which cluster a client or command without addresses finds."""
 
+import shutil
 import sys
 
 import msgspec
 import pytest
 
 from raftlog import BlockingClient
+from raftlog.admin.local_cluster import LocalCluster
 from raftlog.client.cluster_file import ClusterFile, NodeEntry
 from raftlog.client.discovery import (
-    BEFORE_TESTS_VARIABLE,
     NODES_VARIABLE,
     TEST_CLUSTER_VARIABLE,
-    BeforeTests,
+    TEST_FOLDERS_VARIABLE,
     FoundCluster,
     NoCluster,
     find_cluster,
@@ -30,15 +31,13 @@ def project(tmp_path, monkeypatch):
     ClusterFile(1, (NodeEntry("n1", "127.0.0.1:1"),)).write(tmp_path / ".raftlog")
     (tmp_path / "app").mkdir()
     monkeypatch.chdir(tmp_path / "app")
-    for name in (NODES_VARIABLE, TEST_CLUSTER_VARIABLE, BEFORE_TESTS_VARIABLE, "PYTEST_VERSION"):
+    for name in (NODES_VARIABLE, TEST_CLUSTER_VARIABLE, TEST_FOLDERS_VARIABLE, "PYTEST_VERSION"):
         monkeypatch.delenv(name, raising=False)
     return tmp_path
 
 
-def begin_tests(monkeypatch, folder, nodes=""):
-    monkeypatch.setenv(
-        BEFORE_TESTS_VARIABLE, msgspec.json.encode(BeforeTests(nodes, (str(folder),))).decode()
-    )
+def begin_tests(monkeypatch, folder):
+    monkeypatch.setenv(TEST_FOLDERS_VARIABLE, msgspec.json.encode([str(folder)]).decode())
 
 
 def test_the_environment_comes_before_the_project(project, monkeypatch):
@@ -72,15 +71,36 @@ def test_a_project_in_a_folder_that_everyone_shares_does_not_count(project):
 @pytest.mark.parametrize("folder", ["", "app", ".."])
 def test_a_test_reaches_neither_the_project_nor_the_shells_cluster(project, monkeypatch, folder):
     monkeypatch.setenv(NODES_VARIABLE, "own:1")
-    begin_tests(monkeypatch, (project / folder).resolve(), "own:1")
+    begin_tests(monkeypatch, (project / folder).resolve())
     with pytest.raises(NoCluster, match="request the fixture"):
         find_cluster()
     assert "request the fixture" in raftlog("status").error
     assert "request the fixture" in raftlog("kill", "leader").error
     monkeypatch.setenv(TEST_CLUSTER_VARIABLE, '{"target": "fixture:1"}')
     assert find_cluster().target == "fixture:1"
-    monkeypatch.setenv(NODES_VARIABLE, "set-by-the-test:1")
+    monkeypatch.setenv(NODES_VARIABLE, "from-a-dotenv-file:1")
+    assert find_cluster().target == "fixture:1"
+    monkeypatch.delenv(TEST_CLUSTER_VARIABLE)
+    with pytest.raises(NoCluster, match=TEST_CLUSTER_VARIABLE):
+        find_cluster()
+    monkeypatch.setenv(TEST_CLUSTER_VARIABLE, "set-by-the-test:1")
     assert find_cluster().target == "set-by-the-test:1"
+
+
+@pytest.mark.real
+@pytest.mark.asyncio
+async def test_a_copied_project_does_not_reach_the_original(project, monkeypatch, tmp_path_factory):
+    shutil.rmtree(project / ".raftlog")
+    async with LocalCluster(project / ".raftlog", nodes=1, machine="kv") as original:
+        copy = shutil.copytree(project, tmp_path_factory.mktemp("copy") / "shop")
+        monkeypatch.chdir(copy)
+        with pytest.raises(NoCluster, match="is a copy of"):
+            find_cluster()
+        async with LocalCluster(copy / ".raftlog", fresh=True) as own:
+            assert own.addresses != original.addresses
+            assert find_cluster().target == str(copy / ".raftlog")
+    monkeypatch.chdir(copy.rename(copy.with_name("moved")))
+    assert find_cluster().is_directory
 
 
 def test_a_test_reaches_a_project_of_its_own(project, monkeypatch, tmp_path_factory):
@@ -112,6 +132,7 @@ def test_a_project_whose_cluster_never_ran_says_how_to_start_it(project):
     (project / ".raftlog/cluster.json").unlink()
     with pytest.raises(BadAddress, match="never started: run `raftlog cluster`"), BlockingClient():
         pass
+    assert "never started" in BlockingClient().health().problems[0]
     assert raftlog("call").error.endswith("holds no cluster: `raftlog cluster` makes one")
 
 

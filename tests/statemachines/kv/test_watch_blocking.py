@@ -1,5 +1,7 @@
 """`BlockingWatch` and the streams behind it: timeouts that lose nothing, and a stop from another thread."""
 
+import _thread
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import timedelta
@@ -100,6 +102,19 @@ def test_another_thread_ends_the_loop(client, begin):
         wait_until(loop.running)
         stream.close()
         assert loop.result(60) == []
+    with pytest.raises(EOFError):
+        stream.get()
+
+
+def test_a_watch_goes_on_after_an_interrupt(client):
+    with BlockingWatch(client, "i/", start=NOW) as watch:
+        with pytest.raises(TimeoutError):
+            watch.get(BRIEF)
+        interrupt = threading.Timer(0.05, _thread.interrupt_main)
+        with pytest.raises(KeyboardInterrupt):
+            interrupt.start() or watch.get()
+        client.call(KeyValue.put, "i/a", "one")
+        assert next(watch).text == "one"
 
 
 def test_closing_after_the_client_is_harmless(address):

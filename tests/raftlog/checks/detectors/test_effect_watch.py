@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 import pytest
+from pydantic import BaseModel, Field, TypeAdapter
 
 from raftlog import Context, Machine, Table, command, encode_call
 from raftlog.checks.detectors import effect_watch
@@ -30,6 +31,15 @@ from tests.support.logs import Log, sessionless
 @dataclass
 class Ticket:
     id: uuid.UUID = field(default_factory=uuid.uuid4)
+
+
+@dataclass
+class Visit:
+    at: float = field(default_factory=time.time)
+
+
+class Order(BaseModel):
+    at: dt.datetime = Field(default_factory=dt.datetime.now)
 
 
 class Litter:
@@ -74,6 +84,10 @@ class Worldly(Machine):
                 secrets.token_hex()
             case "factory":
                 Ticket()
+            case "visit":
+                Visit()
+            case "model":
+                Order()
             case "http":
                 fetch(port)
             case "collect":
@@ -81,6 +95,7 @@ class Worldly(Machine):
             case "recurse":
                 return depth()
             case _:
+                Order(at=TypeAdapter(dt.datetime).validate_python(context.now))
                 self.rows[what] = f"{context.now} {context.unique_id} {context.random.random()}" * 1000
                 logging.getLogger(__name__).warning("stored %s", sorted(self.rows))
         return 0
@@ -128,6 +143,7 @@ def line_of(text):
         ("uuid", "   uuid.uuid4()", "uuid.uuid4()", "context.unique_id"),
         ("random", "random.randint(", "randint()", "context.random"),
         ("secrets", "secrets.token_hex(", "secrets.token_hex()", "pass it as an argument"),
+        ("model", "   Order()", "default_factory of `at`", "context.now"),
         ("factory", "   Ticket()", "uuid.uuid4()", "context.unique_id"),
     ],
 )
@@ -139,6 +155,13 @@ def test_an_effect_is_reported_once_with_its_line_and_remedy(shown, what, source
     assert text.startswith(f"{EFFECT_WARNING}Worldly.do (test_effect_watch.py, line {line_of(source)}) uses ")
     assert named in text
     assert remedy in text
+
+
+def test_each_dataclass_is_reported(shown):
+    applier, log = Applier(Worldly), Log()
+    for what in ("factory", "visit"):
+        run(applier, log, Worldly.do, what)
+    assert len(shown) == 2
 
 
 @pytest.mark.real

@@ -7,7 +7,7 @@ import tomllib
 
 import pytest
 
-from raftlog.client.discovery import BEFORE_TESTS_VARIABLE
+from raftlog.client.discovery import TEST_FOLDERS_VARIABLE
 from tests.support.developer import Developer
 from tests.support.processes import TIMEOUT, program_output, raftlog, run_program, succeed
 
@@ -61,7 +61,7 @@ def test_commands_and_clients_need_no_flags_anywhere_in_the_project(tmp_path):
         file.seek(0)
         file.write(text)
     outside_tests = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
-    del outside_tests[BEFORE_TESTS_VARIABLE]
+    del outside_tests[TEST_FOLDERS_VARIABLE]
 
     def python(*words):
         return program_output([sys.executable, *words], cwd=folder / "tests", env=outside_tests)
