@@ -27,6 +27,8 @@ class ErrorWithLogs(Exception):
     The pytest plugin removes `logs`, in order to show the timeline of faults in between.
     """
 
+    logs = ""
+
     def __init__(self, *args: object, logs: str = "") -> None:
         super().__init__(*args)
         self.logs = logs

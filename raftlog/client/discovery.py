@@ -115,7 +115,8 @@ def find_cluster() -> FoundCluster:
     if test_folders is not None and (project is None or any(map(project.overlaps, test_folders))):
         raise NoCluster(
             "this test has no cluster, and must not reach your own: request the fixture `raft_cluster` before the "
-            f"client opens, or name the test's cluster in {TEST_CLUSTER_VARIABLE}. Tests ignore {NODES_VARIABLE}"
+            f"client opens, give the client its addresses, or set {TEST_CLUSTER_VARIABLE}. "
+            f"Tests ignore {NODES_VARIABLE}"
         )
     if project is None:
         raise NoCluster(

@@ -23,8 +23,6 @@ from raftlog.util.syntax_trees import parse_source
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.waiting import WaitReporter
 
-_CLOCK_MARGIN_SECONDS = 0.05
-"""The timestamps of files come from a coarser clock."""
 _POLL_SECONDS = 0.05
 _DEPLOY_SECONDS = 3600.0
 """The limit for each step of a deployment, which may wait for a large state or for a debugger."""
@@ -41,7 +39,7 @@ class Reloader:
         self._output = output
         self._spares = Spares(cluster.variables)
         self._project = Project()
-        self._started_at = time.time() - _CLOCK_MARGIN_SECONDS
+        self._started_at = time.time()
         self._given = 0
         """The number of state machines that the command line names."""
         self._has_failed = False

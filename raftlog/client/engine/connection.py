@@ -26,6 +26,9 @@ _DIAL_STAGGER = 1 / 4
 """The share of `dial_timeout` after which the next address is dialed as well."""
 _TIMER_SLACK = 0.001
 
+_LOST_STATUS = "Internal error from Core"
+"""What gRPC reports in place of the node's reason, if a write meets the end of the stream."""
+
 
 class LinkUser(Protocol):
     """The callbacks through which a `Connection` exchanges frames with its engine."""
@@ -134,6 +137,7 @@ class Connection:
         """The time until which connection failures are attributed to an earlier "too many clients" error."""
         self._end_reason: str | None = None
         """The reason for dropping the current link, or None while the link is in use."""
+        self._last_drop_reason = ""
         self._refused_since: float | None = None
         """When the current node's unbroken run of rejections began, if there is such a run."""
         self._ping_due = self._may_return = False
@@ -384,6 +388,9 @@ class Connection:
             self.connected = False
             self._link_timeout = self._search = None
             drop_reason = f"the connection to {address} was closed: {self._end_reason}"
+            if drop_reason.endswith(_LOST_STATUS) and f" {address} " in self._last_drop_reason:
+                drop_reason = self._last_drop_reason
+            self._last_drop_reason = drop_reason
             self.disconnected_reason = (
                 f"{address} named another node to ask" if self.draining else drop_reason
             )

@@ -13,6 +13,8 @@ from hashlib import shake_128
 from pathlib import Path
 from typing import Final, Protocol
 
+from raftlog.util.fsync import sync_contents
+
 MAX_OVERFLOW_BYTES = 128 << 20
 """The max bytes that overflow from one folder. Beyond that, a full disk is a failure."""
 MIN_RESERVE_BYTES = 1 << 20
@@ -75,7 +77,7 @@ def hold_reserve(folder: Path, size: int) -> None:
     with suppress(OSError), (folder / _RESERVE).open("ab", buffering=0) as file:
         while os.fstat(file.fileno()).st_size < size:
             file.write(piece)
-            os.fsync(file.fileno())  # in small steps, which do not delay the log
+            sync_contents(file.fileno())  # in small steps, which do not delay the log
 
 
 def release_reserve(folder: Path, needed: int) -> None:

@@ -89,7 +89,7 @@ def test_every_bundled_machine_is_documented_and_loads() -> None:
     page = (ROOT / "docs/state-machines.md").read_text(encoding="utf-8")
     listed = re.findall(r"^- `(statemachines\.\w+:\w+)`: ", page, re.MULTILINE)
     assert len({load_machine(spec).name for spec in listed}) == len(listed)
-    others = {"__init__", "cli_arguments", "console"}
+    others = {"__init__", "cli_arguments", "console", "conversions"}
     shipped = Path(statemachines.__path__[0])
     modules = {path.stem for path in shipped.glob("*.py") if not path.stem.startswith("kv_")} - others
     modules |= {path.parent.name for path in shipped.glob("*/machine.py")} | {"kv"}

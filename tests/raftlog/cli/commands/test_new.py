@@ -48,7 +48,8 @@ def test_the_project_passes_its_tests_and_the_linter(tmp_path):
     succeed("new", folder := tmp_path / "shop")
     for words in (["check", "--extend-select", "I,B,UP"], ["format", "--check"]):
         program_output([sys.executable, "-m", "ruff", *words, "--no-cache"], cwd=folder)
-    done = run_program([sys.executable, "-m", "pytest", "-q", "-W", "error"], cwd=folder, timeout=5 * TIMEOUT)
+    words = ["-q", "-W", "error", "-p", "no:asyncio"]  # the project does not install pytest-asyncio
+    done = run_program([sys.executable, "-m", "pytest", *words], cwd=folder, timeout=5 * TIMEOUT)
     assert "2 passed" in done.stdout, done.stdout
 
 
