@@ -16,6 +16,7 @@ The public API, by task:
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
+- Watch a query: `QueryWatch` (`raftlog docs watch`).
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
 - Act on events on the leader: `handler`, `Delivery`, `LeadershipLost` (`raftlog docs side-effects`).
@@ -70,6 +71,7 @@ if TYPE_CHECKING:
         disconnected,
     )
     from raftlog.client.health import Health
+    from raftlog.client.query_watch import QueryWatch
     from raftlog.machine.atomic.limits import TableLimitExceeded
     from raftlog.machine.atomic.table import Table
     from raftlog.machine.call_errors import (
@@ -163,6 +165,7 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
             Subscription SubscriptionRefused TooManySubscribers disconnected
         """,
         "raftlog.client.health": "Health",
+        "raftlog.client.query_watch": "QueryWatch",
         "raftlog.machine.atomic.limits": "TableLimitExceeded",
         "raftlog.machine.atomic.table": "Table",
         "raftlog.machine.local_failure": "LocalFailure",
@@ -308,6 +311,7 @@ __all__ = [
     "Portable",
     "Position",
     "QueryCaller",
+    "QueryWatch",
     "QueuedCommands",
     "QuotaUsage",
     "ReadsLogClock",

@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar, overload
 
 import msgspec
 
@@ -16,9 +16,11 @@ from raftlog import Duration, to_seconds
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.formatting import short_repr
 from raftlog.client import Client
+from raftlog.client.methods import Calls
+from raftlog.client.query_watch import QueryWatch
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.errors import MachineError
-from raftlog.machine.method import Method, QueryMethod
+from raftlog.machine.method import Method, QueryMethod, QueryWithErrors
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import map_deep
 from raftlog.machine.shard_key import NotShardable
@@ -136,6 +138,26 @@ class SimulatedClient:
         caller: Caller = await self._connect()
         send = partial(caller.client.call_all_shards, method, *args, **kwargs)
         return await self._call(caller, send, method, args, kwargs)
+
+    @overload
+    def watch(
+        self, query: QueryWithErrors[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "QueryWatch[R | MachineError]": ...
+    @overload
+    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> "QueryWatch[R]": ...
+    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> "QueryWatch[Any]":
+        """Watch a query, like `Client.watch`. The results are not recorded in the history.
+
+        Example:
+            async with client.watch(Counter.read) as totals:
+                assert await totals.get() <= await totals.get(timeout="5s")
+        """
+
+        async def connect() -> Calls | None:
+            client = await self.raw()
+            return await client._polling_calls(client._root._running_router())
+
+        return QueryWatch(connect, query, args, kwargs)
 
     def _shard_of(
         self, method: Method[..., ..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]

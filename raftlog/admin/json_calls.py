@@ -2,15 +2,18 @@
 
 import asyncio
 import json
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import grpc
 from google.protobuf.message import DecodeError
 
+from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
+from raftlog.transport.client.watching import NOTHING, POLL_SECONDS, REPEAT_SECONDS, UNCHANGED, digest_of
 from raftlog.transport.grpc_errors import DENIED
 from raftlog.transport.tls import TlsFiles
 
@@ -29,6 +32,8 @@ class Reply(NamedTuple):
     reason: str = ""
     applied: str = "no"
     """Whether a command without a value took effect: `no`, `yes` or `unknown`."""
+    digest: int = 0
+    """The digest of a poll's result."""
 
 
 async def list_methods(
@@ -54,13 +59,14 @@ async def call_method(
     machine: str,
     timeout: float,
     all_shards: bool = False,
+    seen: int | None = None,
 ) -> Reply:
     """Call a method with the words of a command line, and retry for `timeout` seconds as long as that is safe.
 
-    After an unknown outcome, only a query or a command with an idempotency `key` is sent again.
+    After an unknown outcome, only a query or a command with an idempotency `key` is sent again. With `seen`, the
+    call is a poll.
     """
-    call = pb.JsonCall(method=method, words=words, idempotency_key=key, all_shards=all_shards)
-    request = pb.CallRequest(machine=machine, level=level, json=call).SerializeToString()
+    call = pb.JsonCall(method=method, words=words, idempotency_key=key, all_shards=all_shards, seen=seen)
     dialer, loop, nodes = GrpcDialer(tls=tls), asyncio.get_running_loop(), list(addresses)
     deadline, unknown = loop.time() + timeout, None
     while True:
@@ -70,7 +76,14 @@ async def call_method(
             return unknown or found
         address, methods = found
         kinds = {info.kind for info in methods if info.name == method}
-        reply = await _send(dialer, address, request, deadline - loop.time(), is_query=kinds == {"query"})
+        request = pb.CallRequest(machine=machine, level=level, json=call).SerializeToString()
+        remaining = deadline - loop.time()
+        if seen is not None:
+            if kinds == {"command"}:  # an earlier release would run it
+                return Reply("invalid", reason=f"{method} is a command: only a query can be watched")
+            # A silent node must leave time for another. The retry does not wait again.
+            remaining, call.seen = min(remaining, POLL_SECONDS + _PROBE_SECONDS), NOTHING
+        reply = await _send(dialer, address, request, remaining, is_query=kinds == {"query"})
         if reply.outcome == "unknown" and key:
             unknown = reply
         elif reply.outcome != "unreachable":
@@ -79,6 +92,32 @@ async def call_method(
             return unknown or reply
         nodes.append(nodes.pop(nodes.index(address)))
         await asyncio.sleep(_RETRY_SECONDS)
+
+
+async def watch_method(
+    addresses: Sequence[str],
+    method: str,
+    words: Sequence[bytes],
+    *,
+    tls: TlsFiles | None,
+    machine: str,
+    timeout: float,
+) -> AsyncIterator[Reply]:
+    """Yield a query's current result and each different one, which may be a declared error, and at last a failure."""
+    call = partial(call_method, addresses, method, words, key="", level="", tls=tls, machine=machine)
+    seen = NOTHING
+    while True:
+        reply = await call(timeout=timeout + POLL_SECONDS, seen=seen)
+        if reply.outcome not in ("ok", "error"):
+            yield reply
+            return
+        # An earlier release sends no digest, and responds at once.
+        digest = reply.digest or digest_of(Result(Kind.OK, repr(reply).encode()))
+        if digest not in (seen, digest_of(UNCHANGED)):
+            seen = digest
+            yield reply
+        elif digest == seen:
+            await asyncio.sleep(REPEAT_SECONDS)
 
 
 def method_in_request(encoded: bytes) -> str:
@@ -134,10 +173,13 @@ async def _send(dialer: GrpcDialer, address: str, request: bytes, timeout: float
             applied="unknown",
         )
     match reply.outcome:
+        case pb.OUTCOME_OK if reply.unchanged:
+            return Reply("ok", digest=digest_of(UNCHANGED))
         case pb.OUTCOME_OK:
-            return Reply("ok", json.loads(reply.result_json))
+            return Reply("ok", json.loads(reply.result_json), digest=reply.digest)
         case pb.OUTCOME_ERROR:
-            return Reply("error", json.loads(reply.result_json), f"the machine refused: {reply.reason}")
+            reason = f"the machine refused: {reply.reason}"
+            return Reply("error", json.loads(reply.result_json), reason, digest=reply.digest)
         case pb.OUTCOME_FAULT if is_query:
             return Reply("failed", reason=reply.reason)
         case pb.OUTCOME_FAULT:

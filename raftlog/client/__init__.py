@@ -4,6 +4,7 @@
 - `blocking`, `loop_thread`: `BlockingClient`, and the event loop thread behind it.
 - `pipeline`: commands that are sent concurrently but applied in order.
 - `subscription`, `merged_shards`, `subscription_errors`: event streams, those of all shards, and why they end.
+- `query_watch`: the changing result of a query.
 - `dial_queue`: limits how many subscriptions connect at a time.
 - `router`: finds the Raft group of each call.
 - `engine`: sends one group's calls, with sessions, retries and deadlines.

@@ -27,8 +27,9 @@ from raftlog.client.subscription import Batch, Subscription, poll_until
 from raftlog.client.tracing import API_MODULE, CallSpan, is_tracing
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.calls import decode_result, encode_call
+from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
-from raftlog.machine.method import Method
+from raftlog.machine.method import Method, QueryWithErrors
 from raftlog.machine.result import Result
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport.address import BadAddress
@@ -247,6 +248,25 @@ class BlockingClient(BlockingCalls):
         """Close this process's session and connections. The next call reopens them."""
         if (failure := self._threads.close()) is not None:
             raise failure
+
+    @overload
+    def watch(
+        self, query: QueryWithErrors[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "BlockingStream[R | MachineError]": ...
+    @overload
+    def watch(
+        self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "BlockingStream[R]": ...
+    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> "BlockingStream[Any]":
+        """Return an iterator over a query's current result, and then each different result, like `Client.watch`.
+
+        The iterator's `get` takes a timeout, and another thread may `close` it.
+
+        Example:
+            for count in client.watch(Shop.stock, "tea"):
+                print(count)
+        """
+        return self.follow(lambda client: client.watch(query, *args, **kwargs))
 
     def subscribe(
         self,

@@ -15,7 +15,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Self
+from typing import Any, ParamSpec, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from raftlog.client.address_picker import checked_addresses, checked_target
@@ -25,6 +25,7 @@ from raftlog.client.health import Health, check_health
 from raftlog.client.methods import USER_MACHINE, Calls
 from raftlog.client.options import ClientLimits
 from raftlog.client.pipeline import Pipeline
+from raftlog.client.query_watch import QueryWatch
 from raftlog.client.router import Router
 from raftlog.client.subscription import E, Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
@@ -32,8 +33,9 @@ from raftlog.core.topology import GroupName
 from raftlog.machine.builtin.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.directory import ServedMachine, ShardedMachine, StableName
+from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
-from raftlog.machine.method import Call
+from raftlog.machine.method import Call, Method, QueryWithErrors
 from raftlog.machine.result import Result
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.typed_machine import Machine
@@ -50,6 +52,10 @@ from raftlog.util.fork_safety import check_same_process, fork_count, forks, grpc
 from raftlog.util.units import Duration, to_seconds
 from raftlog.util.worker import refuse_if_importing
 
+P = ParamSpec("P")
+R = TypeVar("R")
+_MAX_POLLS = 16_000
+"""The max number of polls in flight: more than a node holds, and fewer than would stop it from reading the stream."""
 ENTERED_TWICE = "a client is entered once at a time: leave it first, or make another"
 
 
@@ -160,6 +166,7 @@ class Client(Calls):
         )
         # Lifecycle state, which `_open` sets each time the client is entered.
         self._router: Router | None = None
+        self._poll_router: Router | None = None
         self._root = self
         """The original client, which owns the connections. Copies made by `machine` delegate to it."""
         self._is_entered = self._is_closing = False
@@ -214,6 +221,9 @@ class Client(Calls):
         assert self._router is not None, "the client was closed without being entered"
         try:
             try:
+                polls, self._poll_router = self._poll_router, None
+                if polls is not None:
+                    await polls.close()
                 for subscription in list(self._subscriptions.values()):
                     await subscription.close()
             finally:
@@ -280,6 +290,51 @@ class Client(Calls):
             deadline=self._deadline,
             machine=self._machine,
             version=self._version,
+            name=self._route_name,
+        )
+
+    @overload
+    def watch(
+        self, query: QueryWithErrors[..., P, R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> "QueryWatch[R | MachineError]": ...
+    @overload
+    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> "QueryWatch[R]": ...
+    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> "QueryWatch[Any]":
+        """Return an async iterator over a query's current result, and then each different result: see `QueryWatch`.
+
+        Raises:
+            TypeError: `query` is a command, or the arguments do not match it.
+
+        Example:
+            async for count in client.watch(Shop.stock, "tea"):
+                print(count)
+        """
+        router = self._root._running_router()
+        return QueryWatch(partial(self._polling_calls, router), query, args, kwargs)
+
+    async def _polling_calls(self, router: Router) -> Calls | None:
+        """Return calls for polls, or None once the `with` block that has created `router` has ended.
+
+        Polls have their own connections, so that they take no room in the windows of other calls.
+        """
+        root = self._root
+        if root._is_closing or root._running_router() is not router:
+            return None
+        if (polls := root._poll_router) is None:
+            assert root._dialer is not None, "a client that was entered has a dialer"
+            options = replace(
+                self._options,
+                cluster_id=router.first.cluster_id,
+                limits=replace(self._options.limits, window_calls=_MAX_POLLS),
+            )
+            random = Random(self._random.getrandbits(64))
+            polls = root._poll_router = Router(root._addresses, root._dialer, random, options, router.tasks)
+        return Calls(
+            lambda: polls,
+            deadline=self._deadline,
+            level=self._level,
+            machine=USER_MACHINE,
+            version=1,
             name=self._route_name,
         )
 

@@ -10,6 +10,8 @@ from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
+from raftlog.machine.result import Result
+
 
 class QueuedCommands(msgspec.Struct, eq=False):
     """Commands that the leader has queued for the log together. They may never be applied."""
@@ -42,6 +44,10 @@ class QueryCaller:
     def is_waiting(self) -> bool:
         """Return whether the caller still wants the query's result."""
         return self.is_connected()
+
+    def observe(self, ask: Callable[[int, bytes], Result]) -> Callable[[int, bytes], Result]:
+        """Return what the node uses in place of `ask` to run this caller's queries, on the state machine's thread."""
+        return ask
 
 
 PATIENT_CALLER: Final = QueryCaller()

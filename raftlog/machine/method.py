@@ -17,6 +17,8 @@ from typing import (
     Concatenate,
     Generic,
     ParamSpec,
+    Protocol,
+    Self,
     TypeAlias,
     TypeVar,
     overload,
@@ -114,7 +116,7 @@ class Method(Generic[Direct, Wire, R_co]):
         """The first state machine class that has this method."""
 
     @overload
-    def __get__(self, instance: None, owner: type) -> "Method[Direct, Wire, R_co]": ...
+    def __get__(self, instance: None, owner: type) -> Self: ...
     @overload
     def __get__(self, instance: object, owner: type) -> Callable[Direct, R_co]: ...
     def __get__(
@@ -175,6 +177,10 @@ class QueryMethod(Method[Direct, Wire, R_co]):
     """A method that only reads the state, and runs on a single node."""
 
 
+class QueryWithErrors(QueryMethod[Direct, Wire, R_co]):
+    """For type checkers, a query that declares errors. A watch yields those too."""
+
+
 class _CommandDecorator:
     """The decorator that `@command(...)` returns."""
 
@@ -199,6 +205,10 @@ class _QueryDecorator:
 
     def __call__(self, function: Callable[Concatenate[S, P], R]) -> QueryMethod[P, P, R]:
         return QueryMethod(function, **self._options)
+
+
+class _QueryWithErrorsDecorator(Protocol):
+    def __call__(self, function: Callable[Concatenate[S, P], R]) -> QueryWithErrors[P, P, R]: ...
 
 
 @overload
@@ -272,11 +282,19 @@ def query(function: Callable[Concatenate[S, P], R], /) -> QueryMethod[P, P, R]: 
 def query(
     *,
     aliases: Iterable[str] = (),
-    errors: Iterable[type[MachineError]] = (),
     revision: int = 1,
     shard_by: ShardBy | None = None,
     merge: Merge | None = None,
 ) -> _QueryDecorator: ...
+@overload
+def query(
+    *,
+    errors: Iterable[type[MachineError]],
+    aliases: Iterable[str] = (),
+    revision: int = 1,
+    shard_by: ShardBy | None = None,
+    merge: Merge | None = None,
+) -> _QueryWithErrorsDecorator: ...
 def query(
     function: Callable[..., Any] | None = None,
     /,

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from raftlog.machine.protocols import KeepsFiles, SharesFiles
+from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
@@ -76,6 +77,30 @@ class Preparation:
     tables: dict[Hashable, Any] = field(default_factory=dict)
 
 
+class ReadTracker:
+    """Records what queries read, and says whose results a change concerns. This one knows nothing of any query.
+
+    Only `run` is for the state machine's thread. The other methods may be called while a command runs.
+    """
+
+    def run(self, reader: Hashable, query: Callable[[], Result]) -> Result:
+        """Run a query, and track `reader` if all that the query depends on is known."""
+        return query()
+
+    def tracks(self, reader: Hashable) -> bool:
+        return False
+
+    def pop_outdated(self) -> list[Hashable]:
+        """Return the readers of what has changed since the last call, and forget them."""
+        return []
+
+    def forget(self, reader: Hashable) -> None:
+        """Stop tracking a reader."""
+
+    def close(self) -> None:
+        """Stop recording changes."""
+
+
 class StateAccess:
     """Reads, measures, divides and releases one instance's state between two calls. Methods may raise LocalFailure.
 
@@ -91,6 +116,10 @@ class StateAccess:
     def read(self, work: Callable[[], T]) -> T:
         """Run work that reads the instance as a query would."""
         return work()
+
+    def track_reads(self) -> ReadTracker:
+        """Return a new tracker. An instance has at most one open tracker."""
+        return ReadTracker()
 
     def values(self) -> dict[str, Any]:
         """Return the attributes by name. A table becomes a dict of its first and last rows."""

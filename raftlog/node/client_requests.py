@@ -1,7 +1,7 @@
 """`ClientRequests`: passes the commands, reads and queries of clients to a node's replicas, or rejects them."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter, itemgetter
 from typing import cast
@@ -19,12 +19,14 @@ from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.calls.signature_check import without_stamp
+from raftlog.node.calls.watches import Watches, may_watch
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
 from raftlog.node.metrics import NodeCounts
 from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
+from raftlog.transport.client import watching
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -40,7 +42,7 @@ from raftlog.util.event_loop import future_of_callback
 _NOT_FOR_CLIENTS = refusal(
     Kind.BAD_COMMAND, "only operators can change the list of state machines: see `raftlog machine`"
 )
-_machine_number, _first = attrgetter("machine"), itemgetter(0)
+_machine_number, _watches, _first = attrgetter("machine"), attrgetter("counts.watches"), itemgetter(0)
 
 
 class ClientRequests:
@@ -220,6 +222,44 @@ class ClientRequests:
         if self._is_sealed(replica):
             return SEALED
         return replica.reads.query(machine, body, ask_again, caller, self._counts.queries.add_one)
+
+    def poll(self, group: GroupId, query: Query, caller: QueryCaller, done: Callable[[Result], None]) -> bool:
+        """Hold a query until its result differs from `Query.seen`. Return False if it must run as an ordinary query."""
+        replica = self._replicas.get(group)
+        if replica is None or query.seen is None or query.machine != MACHINE:
+            return False
+        if group in self._shards and self._wrong_shard(group, query.machine, query.body):
+            return False
+        if replica.watches is None or not replica.watches.refresh():
+            may_serve = partial(self._may_serve_watches, replica)
+            if not (may_watch(replica.state) and may_serve()):
+                return False
+            on_end = partial(setattr, replica, "watches", None)
+            replica.watches = Watches(
+                replica.state, replica.counts, partial(self.query_many, group), may_serve, on_end
+            )
+        # A first poll may get its result at once, and never count. So later polls have a limit too, a little higher.
+        limit = watching.MAX_WATCHES
+        if self._has_watches(limit if query.seen == watching.NOTHING else limit + limit // 20):
+            replica.watches.wake()
+            done(watching.too_many_watches(limit))
+        else:
+            replica.watches.add_poll(query.body, query.seen, caller, done)
+        return True
+
+    def _has_watches(self, count: int) -> bool:
+        """Return whether at least `count` watchers wait at this node."""
+        replicas = self._replicas.values()
+        if sum(map(_watches, replicas)) < count:
+            return False
+        for watches in filter(None, [replica.watches for replica in replicas]):
+            watches.drop_departed()
+        return sum(replica.counts.watches for replica in replicas) >= count
+
+    def _may_serve_watches(self, replica: Replica) -> bool:
+        # A stuck call hides whatever has been committed after it.
+        is_stuck = replica.apply_queue.running and replica.apply_queue.seems_stuck(self._clock.monotonic())
+        return not (is_stuck or self._drain.has_begun or replica.has_ended or self._is_sealed(replica))
 
     def on_caller_left(self, group: GroupId) -> None:
         """Let a group's state machine free what it holds for a `QueryCaller` whose connection has closed."""

@@ -49,6 +49,9 @@ class GroupCounts:
         """The number of terms in which this node has seen a leader."""
         self.witnessed_reads = 0
         """The number of batches of linearizable queries for which a client's witnesses replaced a heartbeat round."""
+        self.watches = 0
+        """The number of polls of watched queries that wait now."""
+        self.watch_runs = 0
         self.commit = Histogram()
         """The time from a command's proposal to its commit. Only the leader measures this."""
         self.apply = Histogram()

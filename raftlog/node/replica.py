@@ -37,6 +37,7 @@ from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.replica_reads import ReplicaReads
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
 from raftlog.node.calls.signature_check import SignatureCheck
+from raftlog.node.calls.watches import Watches
 from raftlog.node.code_protection import CodeProtection
 from raftlog.node.conditions import Reporter
 from raftlog.node.context import GroupContext
@@ -138,6 +139,8 @@ class Replica:
         self.timer_schedule = TimerSchedule(self.state, self.proposals, on_event)
         self.reads = ReplicaReads(self.state, self.transfer, self._errors, self.counts, limits.reads)
         self._reads = self.reads.queue
+        self.watches: Watches | None = None
+        """None while no query is watched."""
         self._deferral = ApplyDeferral(context, group, self.apply_queue, self._reads)
         self._blocked_handler = BlockedMachineHandler(
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
@@ -300,6 +303,8 @@ class Replica:
             self.proposals.feed.notify()
         if self.watchers:
             self._wake_watchers((self.applied, raft.leader))
+        if self.watches is not None:
+            self.watches.wake()
         self._pause_end = raft.role.pause_end
         if self._pause_end is not None:
             self.context.schedule_run_at(self._pause_end, now)
@@ -364,6 +369,8 @@ class Replica:
     def close(self, reason: str = "this node is shutting down", retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
         self._wake_watchers(None)
+        if self.watches is not None:
+            self.watches.end()
         self.wake_leadership_watchers()
         self.state.close()
         self.proposals.close(reason, retry_after)

@@ -432,6 +432,7 @@ class JsonCall(_message.Message):
     WORDS_FIELD_NUMBER: _builtins.int
     IDEMPOTENCY_KEY_FIELD_NUMBER: _builtins.int
     ALL_SHARDS_FIELD_NUMBER: _builtins.int
+    SEEN_FIELD_NUMBER: _builtins.int
     method: _builtins.str
     arguments: _builtins.str
     """a JSON object"""
@@ -439,6 +440,8 @@ class JsonCall(_message.Message):
     """Commands of one caller with the same key are applied once, and get the same result. Not with `client_id`."""
     all_shards: _builtins.bool
     """run a call without a shard key in every shard; the result is a list in their order"""
+    seen: _builtins.int
+    """Makes a query a poll, which waits up to 4 s for a result with another `CallReply.digest`. Begin with 0."""
     @_builtins.property
     def words(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """an alternative to `arguments`: the arguments of `raftlog call`"""
@@ -451,12 +454,15 @@ class JsonCall(_message.Message):
         words: _abc.Iterable[_builtins.bytes] | None = ...,
         idempotency_key: _builtins.str = ...,
         all_shards: _builtins.bool = ...,
+        seen: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_seen", b"_seen", "seen", b"seen"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all_shards", b"all_shards", "arguments", b"arguments", "idempotency_key", b"idempotency_key", "method", b"method", "words", b"words"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_seen", b"_seen", "all_shards", b"all_shards", "arguments", b"arguments", "idempotency_key", b"idempotency_key", "method", b"method", "seen", b"seen", "words", b"words"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__seen: _TypeAlias = _typing.Literal["seen"]  # noqa: Y015
+    _WhichOneofArgType__seen: _TypeAlias = _typing.Literal["_seen", b"_seen"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__seen) -> _WhichOneofReturnType__seen | None: ...
 
 Global___JsonCall: _TypeAlias = JsonCall  # noqa: Y015
 
@@ -504,6 +510,8 @@ class CallReply(_message.Message):
     METHODS_FIELD_NUMBER: _builtins.int
     MAY_RETRY_FIELD_NUMBER: _builtins.int
     APPLIED_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    UNCHANGED_FIELD_NUMBER: _builtins.int
     outcome: Global___Outcome.ValueType
     result_json: _builtins.str
     body: _builtins.bytes
@@ -515,6 +523,10 @@ class CallReply(_message.Message):
     """with OUTCOME_FAILED: the same request may succeed later, or at another node"""
     applied: _builtins.str
     """with OUTCOME_FAULT: whether a command took effect: no, yes or unknown; empty before 0.6.0"""
+    digest: _builtins.int
+    """of a poll's result, which may be the same again"""
+    unchanged: _builtins.bool
+    """with OUTCOME_OK: a poll's wait has ended, and there is no result"""
     @_builtins.property
     def methods(self) -> _containers.RepeatedCompositeFieldContainer[Global___MethodInfo]:
         """with `list_methods`"""
@@ -530,10 +542,12 @@ class CallReply(_message.Message):
         methods: _abc.Iterable[Global___MethodInfo] | None = ...,
         may_retry: _builtins.bool = ...,
         applied: _builtins.str = ...,
+        digest: _builtins.int = ...,
+        unchanged: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "body", b"body", "index", b"index", "may_retry", b"may_retry", "methods", b"methods", "outcome", b"outcome", "reason", b"reason", "result_json", b"result_json"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied", b"applied", "body", b"body", "digest", b"digest", "index", b"index", "may_retry", b"may_retry", "methods", b"methods", "outcome", b"outcome", "reason", b"reason", "result_json", b"result_json", "unchanged", b"unchanged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -40,6 +40,7 @@ from raftlog.server.http.metrics import ServerMetrics, metrics_route
 from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
 from raftlog.server.http.routing import CALLER_ROLE, HttpMachines, HttpRefused, Route, json_response
+from raftlog.server.http.watches import WatchStreams
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
@@ -105,8 +106,10 @@ class HttpApp:
             past = await stack.enter_async_context(aclosing(PastReader(self._poller)))
             machines = MachinePages(self._machines, past, self._poller, context.log)
             classes = (options.machine, *options.further_machines.values())
+            watches = WatchStreams(self._machines)
             v1 = (
                 *event_routes(self._streams, v1=True),
+                *watches.routes(),
                 *v1_call_routes(self._machines),
                 *openapi_routes(options.machine, self._machines, v1=True),
             )
@@ -130,6 +133,7 @@ class HttpApp:
             # Entered last so that they close first: that ends the event streams, for which the port would otherwise
             # wait.
             self._events_clients = await open_clients()
+            stack.callback(watches.close)
             yield port.address
 
     def _dispatcher(self) -> Dispatcher | None:

@@ -8,10 +8,11 @@ import json
 import os
 import re
 import sys
+from collections.abc import AsyncIterator
 
 import click
 
-from raftlog.admin.json_calls import Reply, call_method, list_methods
+from raftlog.admin.json_calls import Reply, call_method, list_methods, watch_method
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.output import show
@@ -56,6 +57,7 @@ class _CallCommand(click.Command):
 @click.option(
     "--all-shards", is_flag=True, help="Run the call in every shard, and print a list of the results."
 )
+@click.option("--watch", is_flag=True, help="Print each new result of a query too, until Ctrl-C.")
 @click.pass_obj
 def command(
     invocation: Invocation,
@@ -64,6 +66,7 @@ def command(
     idempotency_key: str | None,
     level: str,
     all_shards: bool,
+    watch: bool,
 ) -> None:
     """Call METHOD of a state machine and print its result. Without METHOD, list the methods.
 
@@ -72,6 +75,7 @@ def command(
 
     \b
       raftlog call put greeting hello
+      raftlog call get greeting --watch
       raftlog call scan prefix=user/ limit=10
       raftlog call put logo value:='{"base64": "iVBORw=="}'
     """
@@ -84,6 +88,10 @@ def command(
             raise click.UsageError(f"{name} must be printable text, and not empty")
     if all_shards and method is None:
         raise click.UsageError("--all-shards needs a METHOD")
+    if watch and (method is None or all_shards or idempotency_key or level != "linearizable"):
+        raise click.UsageError(
+            "--watch needs a METHOD, and takes no --all-shards, --idempotency-key or --level"
+        )
     try:
         Level.parse(level)
     except ValueError as error:
@@ -96,6 +104,10 @@ def command(
     )
     if method is None:
         reply = asyncio.run(list_methods(addresses, tls=tls, machine=machine, timeout=timeout))
+    elif watch:
+        arguments = [os.fsencode(word) for word in words]
+        replies = watch_method(addresses, method, arguments, tls=tls, machine=machine, timeout=timeout)
+        reply = asyncio.run(_print_results(invocation, replies))
     else:
         arguments, key = [os.fsencode(word) for word in words], idempotency_key or ""
         with invocation.waiting(f"the cluster has not responded to {method} yet"):
@@ -116,16 +128,27 @@ def command(
         raise _failure(reply)
     if method is None:
         _print_methods(invocation, reply.value)
-    elif invocation.json:
-        invocation.answer({"result": reply.value}, None)
-    elif reply.value is not None:
-        text = (
-            reply.value
-            if isinstance(reply.value, str)
-            else json.dumps(reply.value, ensure_ascii=False, indent=2)
-        )
-        # A pipe gets text as it is. A terminal must not get the escape sequences in it.
-        show(*text.split("\n")) if sys.stdout.isatty() else click.echo(text.encode())
+    elif invocation.json or reply.value is not None:
+        _print_result(invocation, reply.value, indent=2)
+
+
+def _print_result(invocation: Invocation, value: object, indent: int | None) -> None:
+    if invocation.json:
+        invocation.answer({"result": value}, None)
+        return
+    text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, indent=indent)
+    # A pipe gets text as it is. A terminal must not get the escape sequences in it.
+    show(*text.split("\n")) if sys.stdout.isatty() else click.echo(text.encode())
+
+
+async def _print_results(invocation: Invocation, replies: AsyncIterator[Reply]) -> Reply:
+    """Print each result of a watch on one line, and return the failure that ends the watch."""
+    while (reply := await anext(replies)).outcome in ("ok", "error"):
+        if reply.outcome == "ok":
+            _print_result(invocation, reply.value, indent=None)
+        else:
+            invocation.answer({**reply.value, "error": reply.reason}, printable(reply.reason))
+    return reply
 
 
 def _failure(reply: Reply) -> CommandFailed:

@@ -41,7 +41,7 @@ from raftlog.machine.call_signatures import Accepted, Adaptation, accepted_in
 from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.state_machine import GROUPS, SESSIONS
+from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -214,6 +214,19 @@ class Engine:
             self._check_loop()
         answer: asyncio.Future[Result] = loop.create_future()
         call = PendingCall(body, level, machine, version, loop.time() + timeout, len(body), method, answer)
+        self._enqueue(call)
+        return call, answer
+
+    def queue_poll(
+        self, body: bytes, seen: int, timeout: float, method: Call
+    ) -> tuple[PendingCall, asyncio.Future[Result]]:
+        """Queue a linearizable query that waits for a result with another digest than `seen`, like `queue_call`."""
+        self._check_loop()
+        answer: asyncio.Future[Result] = self._loop.create_future()
+        deadline = self.time + timeout
+        call = PendingCall(
+            body, Level.LINEARIZABLE, MACHINE, method.version, deadline, len(body), method, answer, seen=seen
+        )
         self._enqueue(call)
         return call, answer
 

@@ -15,15 +15,15 @@ from raftlog.transport.client.consistency import LevelKind
 from raftlog.transport.client.frames import (
     POSITION_ONLY,
     ClientFrame,
-    Query,
     Routing,
     encode_client_frame,
     encode_rows,
 )
+from raftlog.transport.client.watching import NOTHING
 
 _QUEUED = CallState.QUEUED
 _method = attrgetter("method")
-_EMPTY_READ = encode_rows([Query(LevelKind.LINEARIZABLE, GROUPS, 1, POSITION_ONLY)])
+_EMPTY_READ = encode_rows([(LevelKind.LINEARIZABLE, GROUPS, 1, POSITION_ONLY, 0)])
 
 
 class FrameBuilder:
@@ -236,8 +236,12 @@ class FrameBuilder:
             size -= call.size
 
 
-def _query(call: PendingCall, reflected: Index) -> Query:
+def _query(call: PendingCall, reflected: Index) -> tuple[object, ...]:
+    """Return the fields of a `Query`."""
     level = call.level
     assert level is not None, "a command among the queries"
     bound = reflected if level.bound is None else level.bound
-    return Query(level.promise, call.machine, call.version, call.body, bound)
+    if call.seen is None:
+        return level.promise, call.machine, call.version, call.body, bound
+    seen, call.seen = call.seen, NOTHING  # a retry must not wait again, or it could miss its deadline
+    return level.promise, call.machine, call.version, call.body, bound, seen

@@ -85,6 +85,8 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     """The probes that must confirm the result of a query's latest attempt, if that attempt has named witnesses."""
     original: tuple[bytes, Call] | None = None
     """The caller's `body` and `method`, while the call is rewritten for nodes with another class."""
+    seen: int | None = None
+    """The `Query.seen` of a poll."""
 
     def rewrite(self, body: bytes, method: Call) -> None:
         """Replace what the next attempt sends. The call must not be in flight."""

@@ -239,7 +239,9 @@ class WitnessedReads:
     def name_witnesses(self, queries: Sequence[PendingCall]) -> bytes:
         """Start the probes for the queries of a new frame, and return the value of `ClientFrame.witnesses`."""
         kind = LevelKind.LINEARIZABLE
-        if not (reads := [call for call in queries if call.level is not None and call.level.promise == kind]):
+        # A poll gains nothing from witnesses, because it waits anyway.
+        reads = [call for call in queries if call.level and call.level.promise == kind and call.seen is None]
+        if not reads:
             return b""
         round_ = self.begin_round()
         for call in reads:

@@ -50,7 +50,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import unsaved_attributes
 from raftlog.machine.saving.stream_format import FORMAT, MAGIC, SnapshotHead
 from raftlog.machine.seal import Seal
-from raftlog.machine.state_kinds import for_other_threads
+from raftlog.machine.state_kinds import ReadTracker, access_to, for_other_threads
 from raftlog.machine.state_machine import GROUPS, MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.undo import Undo
@@ -320,6 +320,10 @@ class Applier:
         if ordinal >= len(commands):
             return ""
         return f"command {self.applied.index + 1}.{ordinal} ({self._runner.method_of(commands[ordinal])})"
+
+    def track_reads(self) -> ReadTracker:
+        """Return a tracker for the queries of the present state machine. A cache would hide what a query reads."""
+        return ReadTracker() if self._isolation.has_caches else access_to(self.machine).track_reads()
 
     def next_methods(self) -> Iterator[str]:
         """Yield the names of the next few commands of the current entry."""

@@ -109,6 +109,7 @@ class Isolation:
         """Create the environment of a class. `level` returns the feature level that is in force."""
         self._level = level
         self._caches = StateCaches(with_bases(state_classes(unwrapped_class(machine))), cache_costs) or None
+        self.has_caches = self._caches is not None
         self._updates = partial_updates_of(unwrapped_class(machine))
         self.mistyped = None if self._updates is None else MistypedFields()
         """Judges the state after each command. None for a class without partial updates."""

@@ -9,6 +9,7 @@
 - `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
 - `savepoints`, `object_image`: roll back a block within a call, and restore its objects in place.
 - `access`: reads, measures, divides and releases a state between calls.
+- `read_tracker`: which rows a watched query has read.
 - `paging`: the built-in query behind the pages of rows in the console and in `raftlog tables`.
 - `comparison`, `references`: find the rows that a long call has not changed, and can no longer reach.
 - `unstored`: the rules for attributes that are no fields.

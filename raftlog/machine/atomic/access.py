@@ -9,13 +9,22 @@ from typing import Any, Final, TypeVar
 
 from raftlog.machine.atomic.derived_rows import DerivedRows
 from raftlog.machine.atomic.key_codec import END, FIRST
+from raftlog.machine.atomic.read_tracker import TableReadTracker
 from raftlog.machine.atomic.rows import Rows, RowsView
 from raftlog.machine.atomic.store import STORE, Store
 from raftlog.machine.atomic.table_stream import share_files
 from raftlog.machine.atomic.transaction import Mode
+from raftlog.machine.leader_view import WatchesLeader
+from raftlog.machine.protocols import ReadsLogClock
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.shard_key import shard_of_key
-from raftlog.machine.state_kinds import MisplacedRows, Preparation, StateAccess, unwrapped_machine
+from raftlog.machine.state_kinds import (
+    MisplacedRows,
+    Preparation,
+    ReadTracker,
+    StateAccess,
+    unwrapped_machine,
+)
 from raftlog.machine.state_machine import StateMachine
 
 _MAX_KEYS: Final = 100
@@ -37,6 +46,11 @@ class AtomicAccess(StateAccess):
 
     def read(self, work: Callable[[], T]) -> T:
         return self._store.run(self._inner, Mode.QUERY, work)
+
+    def track_reads(self) -> ReadTracker:
+        # Such a class can read more than its store.
+        is_opaque = isinstance(self._inner, ReadsLogClock | WatchesLeader)
+        return ReadTracker() if is_opaque else TableReadTracker(self._store)
 
     def values(self) -> dict[str, Any]:
         values = {name: getattr(self._inner, name, None) for name in self._inner._state.names}

@@ -87,7 +87,7 @@ def answer_page_query(machine: Any, body: bytes) -> Result | None:
         return None
     store: Store = machine._raftlog_store
     tables = {name: table for name, table in store.tables.items() if not name.startswith("_")}
-    page = TablePage({name: (table.rows.count, table.rows.size) for name, table in tables.items()})
+    page = TablePage({name: (table.rows.count, table.rows.read_size()) for name, table in tables.items()})
     if (table := tables.get(asked.table)) is not None:
         try:
             start, stop = _key_range(

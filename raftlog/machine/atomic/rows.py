@@ -97,6 +97,15 @@ def pack(batches: Iterable[Batch]) -> Iterator[Packed]:
         yield packed
 
 
+class Reads:
+    """What a query has read from a table."""
+
+    def __init__(self) -> None:
+        self.ranges: list[list[bytes]] = []
+        """The start and the stop of each range of keys, also of those that were absent."""
+        self.count: int | None = None
+
+
 class Rows:
     """A sorted map from bytes to bytes. The methods raise LocalFailure.
 
@@ -113,9 +122,14 @@ class Rows:
         """Incremented by each change, which invalidates a running `scan`."""
         self.on_key: Callable[[bytes, bool], None] | None = None
         """Called with each key that `put` adds or removes, and with whether the key now exists."""
+        self.reads: Reads | None = None
+        """Set while a watched query runs."""
+        self.changed_keys: list[bytes] | None = None
+        """While queries are watched, the log of `put`. It becomes None when all rows are replaced."""
         self._reset()
 
     def _reset(self) -> None:
+        self.changed_keys = None
         self.count = self.size = self._digest = self._buffered = 0
         self._changed = [Record(FIRST, END, 0, [], [])]
         self._removed: list[bytes] = []
@@ -126,13 +140,27 @@ class Rows:
     def totals(self) -> Totals:
         return Totals(self.count, self.size, self._digest & _MASK)
 
+    def read_count(self) -> int:
+        """Return `count` to a command or query."""
+        if self.reads is not None:
+            self.reads.count = self.count
+        return self.count
+
+    def read_size(self) -> int:
+        """Return `size` to a query, which then depends on all rows."""
+        if self.reads is not None:
+            self.reads.ranges.append([FIRST, END])
+        return self.size
+
     def get(self, key: bytes) -> bytes | None:
+        if self.reads is not None:
+            self.reads.ranges.append([key, key + b"\0"])
         record = self._record_at(key)
         at = bisect_left(keys := record.keys, key)
         return record.values[at] if at < len(keys) and keys[at] == key else None
 
     def scan(self, start: bytes, stop: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows with `start <= key < stop`."""
+        """Yield the rows with `start <= key < stop`. The caller adds to `reads` how far a query has come."""
         while start < stop:
             record = self._record_before(stop) if reverse else self._record_at(start)
             part = slice(bisect_left(record.keys, start), bisect_left(record.keys, stop))
@@ -143,6 +171,8 @@ class Rows:
     def put(self, key: bytes, value: bytes | None) -> None:
         """Store a row, or remove it if the value is None."""
         self.version += 1
+        if (log := self.changed_keys) is not None:
+            log.append(key)
         record, seed = self._changed_record_at(key), xxh3_64_intdigest(key)
         keys, values = record.keys, record.values
         at = bisect_left(keys, key)

@@ -53,6 +53,8 @@ class Store:
         """The rule by which a table's rows were last selected, and the totals that it has left."""
         self.restores_own_rows = False
         """Whether the next restore gets a snapshot that this very code has written."""
+        self.read_attributes: dict[str, bytes | None] | None = None
+        """While a watched query runs, the attributes that it has read."""
         self._codecs = codecs
         self._containers: dict[str, Any] = {}
         """An empty copy of each special container that `__init__` has assigned, such as a `defaultdict`."""
@@ -159,6 +161,8 @@ class Store:
         values = self.transaction.attributes
         if (value := values.get(name, ABSENT)) is not ABSENT:
             return value
+        if self.read_attributes is not None:
+            self.read_attributes[name] = self.attributes.get(name)
         if (data := self.attributes.get(name)) is None:
             raise AttributeError(f"{self._codecs[name].place} is not set yet: set it in __init__")
         value = self.decode_attribute(name, data)
@@ -217,6 +221,9 @@ class _RowCount:
     def __init__(self, table: StoredTable) -> None:
         self.count = table.rows.count
         self._place = table.type.place
+
+    def read_count(self) -> int:
+        return self.count
 
     def __getattr__(self, name: str) -> NoReturn:
         raise TypeError(

@@ -249,7 +249,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         if self._initial is not None and not hasattr(self, "__orig_class__"):
             return self._initial.copy()
         table = self._parts[1]
-        if (size := table.rows.size + ROW_OVERHEAD * table.rows.count) > limits.MAX_CHANGED_BYTES:
+        if (size := table.rows.size + ROW_OVERHEAD * table.rows.read_count()) > limits.MAX_CHANGED_BYTES:
             raise TableLimitExceeded(table.type.place, "copy", size, limits.MAX_CHANGED_BYTES)
         return dict(self.range())
 

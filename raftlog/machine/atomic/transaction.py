@@ -149,7 +149,7 @@ class Transaction:
         return table.keys
 
     def count(self, table: StoredTable) -> int:
-        return table.rows.count + (self._tables[table].growth if table in self._tables else 0)
+        return table.rows.read_count() + (self._tables[table].growth if table in self._tables else 0)
 
     def has(self, table: StoredTable, key: bytes) -> bool:
         slot = self._open(table).slots.get(key)
@@ -271,6 +271,9 @@ def scan(
     table.loops.add(loop := _Loop(start, stop, {}))
     transaction, version, is_first = current(), rows.version, True
     opened = transaction._open(table)
+    whole, covered = (start, stop), [origin[0], origin[0]]
+    if rows.reads is not None:
+        rows.reads.ranges.append(covered)
     if (edge := opened.removed_until.get(origin)) is not None:
         start, stop = (start, edge) if reverse else (edge, stop)
     try:
@@ -292,8 +295,10 @@ def scan(
             elif ahead is not None:
                 (key, data), ahead = ahead, next(stored, None)
             else:
+                covered[:] = whole
                 return
             loop.start, loop.stop = (loop.start, key) if reverse else (key + b"\0", loop.stop)
+            covered[not reverse] = key if reverse else loop.start
             existed = loop.existed.pop(key, True)
             if (slot := opened.slots.get(key)) is not None and slot.value is ABSENT:
                 if is_first:

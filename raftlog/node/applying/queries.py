@@ -197,7 +197,7 @@ class Queries:
         """Run queries until the slice is full. An interrupt may hit anywhere, so each result is appended atomically."""
         # The slice begins here: on a crowded host, this thread may have waited a whole slice for a processor.
         now = self._clock.monotonic
-        size, until = 0, now() + _SLICE
+        size, until, ask = 0, now() + _SLICE, query.caller.observe(ask)
         is_at_limit = len(self._abandoned) >= MAX_ABANDONED
         for machine, body in query.calls:
             result = (self._rejection(machine, body) if is_at_limit else None) or ask(machine, body)

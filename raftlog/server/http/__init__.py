@@ -5,7 +5,7 @@
 - `routing`: route definitions, and the lookup of a request's state machine.
 - `access_guard`: checks of role, origin and host name.
 - `call_runner`: passes a request's call to the dispatcher, with its deadline, level and idempotency key.
-- `calls`, `events`, `metrics`, `openapi`: the built-in routes.
+- `calls`, `watches`, `events`, `metrics`, `openapi`: the built-in routes.
 - `openapi_v1`: the description of `/v1` and of the routes of front ends.
 - `front_end`: routes that state machines define themselves.
 

@@ -110,7 +110,7 @@ async def dispatch(
         MachineError: the state machine raised this declared error.
         One of the `CALL_FAILURES`: the call has no result for any other reason.
     """
-    call = _request(request, machine, options, method, arguments)
+    call = request_of(request, machine, options, method, arguments)
     execute = partial(_run_in_session, request, machine, options, method.call)
     keys = request.setdefault(_COMMAND_KEYS, _CommandKeys()) if call.key and call.level is None else None
     if keys is not None:
@@ -132,7 +132,7 @@ async def dispatch_to_all_shards(
     arguments: Sequence[object],
 ) -> list[Result]:
     """Run a call in every shard, and return their results. Raises one of the `CALL_FAILURES` if it is rejected."""
-    call = _request(request, machine, options, method, arguments)
+    call = request_of(request, machine, options, method, arguments)
     execute = partial(_run_in_session, request, machine, options, method.call)
     return [response.result for response in await machine.dispatcher.run_in_all_shards(call, execute)]
 
@@ -228,13 +228,14 @@ async def encode_form(form: Form, value: object, wrap: str = "") -> bytes:
         return await thread_if_large(approximate_size(value), encode)
 
 
-def _request(
+def request_of(
     request: web.Request,
     machine: TargetMachine,
     options: CallOptions,
     method: Method[..., ..., Any],
     arguments: Sequence[object],
 ) -> Request:
+    """Encode a call for the request's sender. Raises CallFailure."""
     try:
         body = method.call.encode(*arguments)
     except (

@@ -149,8 +149,13 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
 async def _read_call(
     request: web.Request, machines: HttpMachines
 ) -> tuple[TargetMachine, Method[..., ..., Any], bytes]:
-    """Return a request's state machine, method and body. Callers without any such role learn nothing of the methods."""
-    name, content = request.match_info["name"], await request.read()
+    content = await request.read()
+    return *find_method(request, machines), content
+
+
+def find_method(request: web.Request, machines: HttpMachines) -> tuple[TargetMachine, Method[..., ..., Any]]:
+    """Return a request's state machine and method. Callers without any such role learn nothing of the methods."""
+    name = request.match_info["name"]
     machine = machines.find(request, partial(match_method, name), f"the method {name}")
     raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
     if (method := (methods := methods_of(machine.kind)).get(name)) is None:
@@ -164,7 +169,7 @@ async def _read_call(
     raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
     if not is_query(method):
         reject_preconditions(request)
-    return machine, method, content
+    return machine, method
 
 
 async def _read_arguments(

@@ -140,6 +140,7 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
 
 _GROUP_GAUGES: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
     ("leader", "1 while this node is the leader.", lambda group: group.status.role == "leader"),
+    ("watches", "Watchers that wait for a new result of a query.", lambda group: group.counts.watches),
     ("term", "The current term.", lambda group: group.status.term),
     ("first_index", "The first entry that the log still has.", lambda group: group.status.first),
     ("last_index", "The last entry of the log, committed or not.", lambda group: group.status.last),
@@ -181,6 +182,7 @@ _GROUP_COUNTERS: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
         "Batches of linearizable queries that this leader has answered without contacting a follower.",
         lambda group: group.counts.witnessed_reads,
     ),
+    ("watch_runs", "Runs of watched queries.", lambda group: group.counts.watch_runs),
     ("snapshots", "Snapshots taken.", lambda group: group.snapshots.taken),
     ("snapshot_failures", "Attempts to take a snapshot that failed.", lambda group: group.snapshots.failures),
 )

@@ -107,6 +107,7 @@ def _with_required_names(
     matches: dict[tuple[str, str], Match] = {("get", "/v1/events"): partial(match_events, ())}
     for name in methods_of(first.kind):
         matches["post", f"/v1/{name}"] = matches["post", f"/call/{name}"] = partial(match_method, name)
+        matches["get", f"/v1/watch/{name}"] = partial(match_method, name)
     for route in typed_routes(first.kind):
         matches[route.method.lower(), documented_path(route)] = partial(match_route, route)
     moved: dict[str, dict[str, Any]] = {}

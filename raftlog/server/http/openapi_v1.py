@@ -1,4 +1,4 @@
-"""Describes the routes with typed errors in OpenAPI: `/v1/METHOD`, `/v1/events`, and each `FrontEndRoute`."""
+"""Describes the routes with typed errors in OpenAPI: `/v1/METHOD`, its watch, `/v1/events`, each `FrontEndRoute`."""
 
 import inspect
 import re
@@ -19,6 +19,7 @@ from raftlog.server.http.call_runner import (
 )
 from raftlog.server.http.front_end import FrontEndRoute, typed_routes
 from raftlog.server.http.routing import ERROR_TYPES, PREFIX
+from raftlog.server.http.watches import WATCH
 
 _STATUSES = {
     400: "The request is invalid. The field `path` names the offending argument, if there is one.",
@@ -48,7 +49,7 @@ _LEVEL = {
     "description": "The read consistency. The default is linearizable.",
     "schema": {
         "type": "string",
-        "pattern": "^(linearizable|lease|local|own-writes|at-least:[0-9]+|bounded:[0-9]+([.][0-9]+)?)$",
+        "pattern": "^(linearizable|lease|local|own-writes|at-least:[0-9]+|bounded:[0-9]+([.][0-9]+)?[a-z]*)$",
     },
 }
 _KEY = {
@@ -81,6 +82,11 @@ def typed_paths(
         for method in machine_methods(machine).values()
         if sharded
         and not (method.call.shard_rule and method.call.shard_rule.paths)  # a named key is never absent
+    ]
+    operations += [
+        ("get", WATCH + method.name, _watch(method, components))
+        for method in machine_methods(machine).values()
+        if method.call.is_query
     ]
     if machine.emits:
         operations.append(("get", "/v1/events", _events(machine, components)))
@@ -120,6 +126,44 @@ def _call(method: Method[..., ..., Any], components: Components, *, all_shards: 
         "requestBody": {"required": bool(method.call.required), "content": _json(arguments)},
         "responses": {"200": success, **_errors(method.errors, components, is_command=is_command)},
     }
+
+
+def _watch(method: Method[..., ..., Any], components: Components) -> Schema:
+    parameters = [
+        {
+            "name": name,
+            "in": "query",
+            "required": member.required,
+            **_as_parameter(member.form.ruled_schema(components, is_input=True), member.form.kinds),
+        }
+        for name, member in arguments_form(method).members.items()
+    ]
+    responses = _errors(method.errors, components, is_command=False)
+    result = {
+        "type": "object",
+        "properties": {"result": result_form(method).schema(components, is_input=False)},
+    }
+    declared = (
+        responses.pop("409")["content"]["application/json"]["schema"]["anyOf"] if "409" in responses else []
+    )
+    stream = {
+        "description": "Server-sent events: the current result or declared error, and then each different one. The "
+        "event `failed` has any other error, and ends the stream.",
+        "content": {
+            "text/event-stream": {"schema": _STRING, "x-events": {"message": {"anyOf": [result, *declared]}}}
+        },
+    }
+    return {
+        **_heading(f"v1.watch.{method.name}", method, "stream"),
+        "parameters": parameters,
+        "responses": {"200": stream, **responses},
+    }
+
+
+def _as_parameter(schema: Schema, kinds: tuple[type, ...]) -> Schema:
+    """Describe a URL parameter. A list or an object is written as JSON."""
+    is_structure = {list, dict} & set(kinds) and str not in kinds
+    return {"content": _json(schema)} if is_structure else {"schema": schema}
 
 
 def _events(machine: type[Machine], components: Components) -> Schema:

@@ -55,6 +55,7 @@ from raftlog.transport.client.frames import (
 from raftlog.transport.client.link import Link, LinkBroken
 from raftlog.transport.client.local_link import LocalLink
 from raftlog.transport.client.pieces import node_end
+from raftlog.transport.client.watching import NOTHING, RESULT_KINDS, UNCHANGED
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
 
@@ -192,7 +193,7 @@ class ClientStream:
             received.signatures = frame.signatures
         self._presence.may_return = frame.may_return
         if frame.cancelled:
-            self._presence.cancel(frame.cancelled)
+            self._presence.cancel(frame.group, frame.cancelled)
         # A frame without calls is a ping, which asks for the group's status.
         if not calls:
             self._pings[frame.group] = None
@@ -423,8 +424,8 @@ class _Presence:
         self.may_return = False
         self.has_ended = False
         """Whether the link has ended, so that further results are dropped."""
-        self.cancelled: dict[int, None] = {}
-        """The call numbers of the queries that the client has given up last."""
+        self.cancelled: dict[tuple[GroupId, int], None] = {}
+        """The queries that the client has given up last. Each group has its own call numbers."""
         self.groups: dict[GroupId, None] = {}
 
     @property
@@ -444,8 +445,8 @@ class _Presence:
         else:
             self._open_streams.pop(self._client, None)
 
-    def cancel(self, numbers: Sequence[int]) -> None:
-        self.cancelled.update(dict.fromkeys(numbers[-_MAX_CANCELLED:]))
+    def cancel(self, group: GroupId, numbers: Sequence[int]) -> None:
+        self.cancelled.update({(group, number): None for number in numbers[-_MAX_CANCELLED:]})
         while len(self.cancelled) > _MAX_CANCELLED:
             del self.cancelled[next(iter(self.cancelled))]
 
@@ -475,7 +476,10 @@ class _StreamCaller(QueryCaller):
         return bool(term) and self._checks.led_term(self._received.group) != term
 
     def is_waiting(self) -> bool:
-        return not self._presence.has_ended and self.number not in self._presence.cancelled
+        return (
+            not self._presence.has_ended
+            and (self._received.group, self.number) not in self._presence.cancelled
+        )
 
 
 class ReceivedFrame:
@@ -691,6 +695,8 @@ class StreamQueries:
         async def ask(position: int, query: Query) -> None:
             result, status = await gateway.exchange(leader, received.group, query, received.signatures)
             read_position = None if status is None else Position(status.applied + 1, status.begun)
+            if query.seen is not None:
+                result = self._if_still_allowed(received, query, result)
             self._answer(received, first + position, [result], read_position)
 
         refused = self._checks.call_refusals(received, AccessRole.READ, queries)
@@ -722,6 +728,9 @@ class StreamQueries:
             # The replica that confirmed the read may have been replaced by an empty replica.
             self._answer(received, first, [redirect] * len(queries))
             return
+        if queries[0].seen is not None:
+            self._hold_polls(received, first, queries)
+            return
         caller = _StreamCaller(self._presence, self._checks, received, first if len(queries) == 1 else None)
         deliver = partial(
             self._deliver_results, caller, received, first, queries, self._node.position(received.group)
@@ -730,6 +739,34 @@ class StreamQueries:
             deliver(answers)
         else:
             answers.add_done_callback(lambda future: deliver(future.result()))
+
+    def _hold_polls(self, received: ReceivedFrame, first: int, queries: Sequence[Query]) -> None:
+        """Pass a slice of polls to the replica. Those that it does not hold become ordinary queries."""
+        polls, rest = queries[:_SLICE_QUERIES], queries[_SLICE_QUERIES:]
+        if rest:
+            self.ready.appendleft((received, first + len(polls), rest))
+        try:
+            checked, mismatched = self._node.check_queries(received.group, polls, received.signatures)
+            refused = {*mismatched, *self._checks.call_refusals(received, AccessRole.READ, checked)}
+        except Exception:  # noqa: BLE001 - `_run_guarded` finds the cause, and reports it
+            checked, refused = polls, {*range(len(polls))}
+        for position, (poll, query) in enumerate(zip(polls, checked, strict=True)):
+            number, query = first + position, msgspec.structs.replace(query, seen=poll.seen)
+            caller = _StreamCaller(self._presence, self._checks, received, number)
+            done = partial(self._answer_poll, received, number, query)
+            if position in refused or not self._node.poll(received.group, query, caller, done):
+                self.ready.append((received, number, [msgspec.structs.replace(poll, seen=None)]))
+            elif poll.seen == NOTHING:
+                self._checks.record_calls(received, [query])
+
+    def _answer_poll(self, received: ReceivedFrame, number: int, query: Query, result: Result) -> None:
+        self._answer(received, number, self._within_limit([self._if_still_allowed(received, query, result)]))
+
+    def _if_still_allowed(self, received: ReceivedFrame, query: Query, result: Result) -> Result:
+        """Return a poll's result, or a rejection if the caller has lost its role during the wait."""
+        if result is UNCHANGED or result.kind not in RESULT_KINDS:
+            return result
+        return self._checks.call_refusals(received, AccessRole.READ, [query]).get(0, result)
 
     def _run_guarded(self, received: ReceivedFrame, queries: Sequence[Query], caller: QueryCaller) -> Answers:
         """Run a prefix of `queries`. An unexpected error fails only the query that causes it."""

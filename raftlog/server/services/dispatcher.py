@@ -32,6 +32,7 @@ from raftlog.machine.sharding import MalformedCall, call_in, merge_results
 from raftlog.machine.split_routing import group_with_result, is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
+from raftlog.node.applying.queries import Answer
 from raftlog.node.calls.call_samples import CallSamples
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.access.access_control import is_only_for_nodes
@@ -50,6 +51,7 @@ from raftlog.server.services.routing import (
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import NodeFrame, Query
 from raftlog.transport.client.link import Link
+from raftlog.transport.client.watching import NOTHING, UNCHANGED, digest_of
 from raftlog.util.event_loop import future_of_callback
 
 _MAX_JSON_FACTOR = 8
@@ -85,6 +87,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """Describes the sender, for the findings of a split's trial."""
     is_probe: bool = False
     """Whether the command must not run, and only gets the stored result of its `key`, or `NOT_RUN`."""
+    seen: int | None = None
+    """The `Query.seen` of a poll in each group."""
 
 
 class Response(NamedTuple):
@@ -166,6 +170,44 @@ class Dispatcher:
             results = [response.result for _, response in responses]
             return Response(merge_results(call_in(machine.kind, body), body, results))
 
+    async def poll(self, request: Request, seen: int) -> Response:
+        """Run a linearizable query once its result has another digest than `seen`, or return `UNCHANGED` after a while.
+
+        The response may have the same result again. Raises like `run`.
+        """
+        parts: dict[GroupId, int] = {}
+
+        async def read_part(group: GroupId, request: Request) -> Response:
+            while (response := await self.run_once(group, request)).result == UNCHANGED:
+                pass
+            parts[group] = digest_of(response.result)
+            return response
+
+        if request.method is None or request.method.merge is None:
+            response = await self.run(msgspec.structs.replace(request, seen=seen))
+        else:
+            # The digest is of a merged result, so it says nothing to a shard.
+            read = partial(self.run, msgspec.structs.replace(request, seen=NOTHING), read_part)
+            if digest_of((response := await read()).result) == seen:
+                is_changed = await self._wait_for_change(request, parts)
+                response = await read() if is_changed else Response(UNCHANGED)
+        self.admit(request)  # the caller may have lost its role during the wait
+        return response
+
+    async def _wait_for_change(self, request: Request, parts: dict[GroupId, int]) -> bool:
+        """Poll each group, and return whether the first response is more than the end of its wait."""
+        polls = [
+            asyncio.create_task(self.run_once(group, msgspec.structs.replace(request, seen=seen)))
+            for group, seen in parts.items()
+        ]
+        try:
+            done, _ = await asyncio.wait(polls, return_when=asyncio.FIRST_COMPLETED)
+            errors = [poll.exception() for poll in done]
+            return any(errors) or any(poll.result().result != UNCHANGED for poll in done)
+        finally:
+            for poll in polls:
+                poll.cancel()
+
     async def _result_before_split(self, request: Request, execute: Executor) -> Response | None:
         """Look up the idempotency key of a command that fits no single shard. Return None if the command never ran."""
         machine, probe = request.machine, msgspec.structs.replace(request, is_probe=True)
@@ -225,7 +267,7 @@ class Dispatcher:
         if gateway is None and (samples := self.samples_of(group)) is not None:
             samples.add([Query(0, MACHINE, 1, body)], request.client)
         if level is not None:
-            query = Query(level.promise, MACHINE, 1, body, level.bound or 0)
+            query = Query(level.promise, MACHINE, 1, body, level.bound or 0, request.seen)
             return await run_adapted(
                 partial(gateway.run if gateway else self._query_here, group), query, request.method
             )
@@ -247,7 +289,7 @@ class Dispatcher:
 
     async def _query_here(self, group: GroupId, query: Query, signatures: bytes) -> Response:
         level = Level(LevelKind(query.level), query.bound)
-        return self._local_response(group, await self.query(group, level, query.body, signatures))
+        return self._local_response(group, await self.query(group, level, query.body, signatures, query.seen))
 
     async def _submit_here(self, group: GroupId, command: Command, signatures: bytes) -> Response:
         node = self.node
@@ -361,12 +403,21 @@ class Dispatcher:
         else:
             self.node.submit(group, [command], lambda results: done(results[0]))
 
-    async def query(self, group: GroupId, level: Level, body: bytes, signatures: bytes = b"") -> Result:
-        """Run a query once the local state meets its consistency level."""
+    async def query(
+        self, group: GroupId, level: Level, body: bytes, signatures: bytes = b"", seen: int | None = None
+    ) -> Result:
+        """Run a query once the local state meets its consistency level. With `seen`, the query is a poll."""
         rejection: Result | None = await future_of_callback(partial(self.node.read, group, level))
         caller = _AwaitingTask()
         [query], mismatched = self.node.check_queries(group, [Query(0, MACHINE, 1, body)], signatures)
-        answer = rejection or mismatched.get(0) or self.node.query(group, MACHINE, query.body, caller)
+        answer: Answer | None = rejection or mismatched.get(0)
+        if answer is None and seen is not None:
+            changed = asyncio.get_running_loop().create_future()
+            done = partial(_resolve, changed)
+            if self.node.poll(group, msgspec.structs.replace(query, seen=seen), caller, done):
+                answer = changed
+        if answer is None:
+            answer = self.node.query(group, MACHINE, query.body, caller)
         try:
             return answer if isinstance(answer, Result) else await answer
         finally:
@@ -386,6 +437,11 @@ async def run_adapted(
             return Response(body, response.reflected)
         response = await send(msgspec.structs.replace(call, body=body), declare([adaptation.method]))
     return response
+
+
+def _resolve(future: "asyncio.Future[Result]", result: Result) -> None:
+    if not future.done():
+        future.set_result(result)
 
 
 class _AwaitingTask(QueryCaller):

@@ -48,6 +48,7 @@ from raftlog.server.services.routing import (
     running_machines,
 )
 from raftlog.transport.client.consistency import Level
+from raftlog.transport.client.watching import UNCHANGED, digest_of
 from raftlog.util.event_loop import thread_if_large
 from raftlog.util.picklable_error import Portable
 
@@ -144,7 +145,16 @@ async def _answer(
         session=(message.client_id, message.sequence, answered_below),
     )
     render, index = partial(_reply, method, message.HasField("json"), machine=machine.kind, query=query), 0
-    if call.all_shards:
+    digest = 0
+    if call.HasField("seen"):
+        if not query or call.all_shards or request.level != Level.LINEARIZABLE:
+            reason = "only a query can be watched, and without a level or all shards"
+            raise CallRefused(Code.INVALID_ARGUMENT, reason)
+        result, index = await dispatcher.poll(request, call.seen)
+        if result == UNCHANGED:
+            return pb.CallReply(outcome=pb.OUTCOME_OK, unchanged=True)
+        reply, digest = await thread_if_large(len(result.body), partial(render, result)), digest_of(result)
+    elif call.all_shards:
         results = [response.result for response in await dispatcher.run_in_all_shards(request)]
         size = sum(len(result.body) for result in results)
         reply = await thread_if_large(size, lambda: _reply_of_all(list(map(render, results)), query=query))
@@ -158,7 +168,7 @@ async def _answer(
     if (size := reply.ByteSize()) > limit:
         reply = render((too_large if query else result_too_large)(size, limit))
         reply.may_retry = False
-    reply.index = index
+    reply.index, reply.digest = index, digest
     return reply
 
 

@@ -4,6 +4,7 @@
 - `frames`: the wire format of calls and event subscriptions.
 - `pieces`: large frames in pieces, which show a slow transfer's progress.
 - `consistency`: the consistency levels of reads.
+- `watching`: the digests and limits of watched queries.
 - `grpc_link`: links over gRPC.
 - `socket_link`: direct connections for threads without an event loop.
 - `local_link`: links to a node in the same process.

@@ -71,6 +71,11 @@ class Query(msgspec.Struct, frozen=True, array_like=True):
     body: bytes
     bound: int = 0
     """The parameter of the consistency level (see `Level.bound`)."""
+    seen: int | None = None
+    """Makes the query a poll: the node holds it until the result has another digest (`watching`).
+
+    Earlier releases ignore this field, and respond at once.
+    """
 
 
 ReplyRun: TypeAlias = tuple[int, Sequence[Result]]

@@ -1,6 +1,8 @@
 """`raftlog call`, against a node whose class the command never imports."""
 
 import json
+import subprocess
+import sys
 
 import pytest
 
@@ -10,18 +12,48 @@ pytestmark = [pytest.mark.real, pytest.mark.medium]
 
 
 @pytest.fixture(scope="module")
-def call(tmp_path_factory):
+def address(tmp_path_factory):
     flags = ("--machine", "kv", "--machine", "tests.support.varied:Store")
     with running_node(tmp_path_factory.mktemp("node"), *flags) as server:
         initialise_cluster(server)
         address = str(server.event("listening")["address"])
         assert raftlog("call", "--node", address, "--timeout", "60", "order", "1").code == 0
-        yield lambda *words: raftlog("call", "--node", address, *words)
+        yield address
+
+
+@pytest.fixture
+def call(address):
+    return lambda *words: raftlog("call", "--node", address, *words)
+
+
+def test_a_watch_prints_each_result_on_a_line(address, call):
+    words = [
+        sys.executable,
+        "-m",
+        "raftlog",
+        "call",
+        "--node",
+        address,
+        "get",
+        "watched",
+        "--watch",
+        "--json",
+    ]
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as watch:
+        try:
+            assert json.loads(watch.stdout.readline()) == {"result": None}
+            for value in ("one", "two\nlines"):
+                call("put", "watched", value)
+                assert json.loads(watch.stdout.readline())["result"]["value"] == value
+        finally:
+            watch.terminate()
+    assert "only a query" in call("put", "watched", "three", "--watch").error
+    assert json.loads(call("get", "watched").out)["value"] == "two\nlines"
 
 
 def test_arguments_are_read_by_the_annotations(call):
-    assert call("put", "greeting", "hello").out == "1\n"
-    assert json.loads(call("get", "key=greeting").out) == {"value": "hello", "version": 1}
+    version = int(call("put", "greeting", "hello").out)
+    assert json.loads(call("get", "key=greeting").out) == {"value": "hello", "version": version}
     assert call("put", "dashes", "--", "--json").code == 0
     assert json.loads(call("--machine", "kv", "get", "dashes", "--json").out)["result"]["value"] == "--json"
     assert call("get", "absent").out == ""

@@ -1,0 +1,382 @@
+"""`Watches`: holds the polls of watched queries at one replica until their results change.
+
+A watcher sends its query again and again, each time as a linearizable read with the digest of the result that it has.
+So the order of results, failovers and splits need no rules of their own: a node that is in any doubt lets go of its
+polls, and the clients ask again.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, cast
+
+from raftlog.core.ids import Micros
+from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.state_machine import MACHINE
+from raftlog.machine.typed_machine import method_name_in
+from raftlog.node.applying.queries import Answer, Answers, WaitingQuery, deliver_answer
+from raftlog.node.metrics import GroupCounts
+from raftlog.node.state.replica_state import ReplicaState
+from raftlog.transport.client.watching import POLL_SECONDS, RESULT_KINDS, UNCHANGED, digest_of
+
+_POLL_TIME: Final[Micros] = round(POLL_SECONDS * 1e6)
+_SWEEP_TIME: Final[Micros] = 100_000
+"""How much earlier than `_POLL_TIME` a poll may end, so that many end together."""
+_TIMER_RESOLUTION: Final[Micros] = 1_000
+_COSTLY: Final[Micros] = 2_000
+"""The time from which a query waits in the lane for costly queries, where it cannot delay cheap ones."""
+_BUSY_SHARE, _IDLE_SHARE = 8, 2
+"""Each of the two lanes gets the time divided by these numbers: while entries are being applied, and otherwise."""
+_BURST: Final[Micros] = 50_000
+"""How far a lane may run ahead of its share."""
+_BATCH_COST: Final[Micros] = 100
+_DELIVERY_COST: Final[Micros] = 60
+"""The estimated time of sending a result and of receiving the next poll."""
+_BYTES_PER_MICROSECOND: Final = 500
+_MAX_BACKGROUND_COST: Final[Micros] = 1_000_000
+"""The max cost of a query that goes on outside the state machine's thread. It may only have been waiting."""
+_MAX_BATCH: Final = 128
+_MAX_KEPT_BYTES = 64 << 20
+"""The size of the results that are kept for watchers who arrive later. Beyond it, only digests are kept."""
+_ASK_AGAIN: Final = refusal(
+    Kind.FAILED, "this node has stopped watching the query: ask again", retry_after=1_000
+)
+
+
+class _Poll:
+    """One watcher's wait for a result with another digest than `seen`."""
+
+    __slots__ = ("caller", "done", "ends_at", "runs_before", "seen", "watch")
+
+    def __init__(
+        self, watch: "_Watch", seen: int, caller: QueryCaller, done: Callable[[Result], None], ends_at: Micros
+    ) -> None:
+        self.watch = watch
+        self.seen = seen
+        self.caller = caller
+        self.done: Callable[[Result], None] | None = done
+        self.ends_at = ends_at
+        self.runs_before = watch.runs
+        """The number of runs that began before the poll came, and so may have read too old a state."""
+
+
+class _Watch:
+    """A query with its arguments, which all its watchers share."""
+
+    __slots__ = (
+        "body",
+        "digest",
+        "is_outdated",
+        "is_queued",
+        "is_running",
+        "polls",
+        "result",
+        "runs",
+        "took",
+        "used_at",
+    )
+
+    def __init__(self, body: bytes, took: Micros) -> None:
+        self.body = body
+        self.polls: dict[_Poll, None] = {}
+        self.result: Result | None = None
+        self.digest = self.runs = 0
+        self.is_outdated = True
+        """Whether the state may have changed, in a way that matters, since the last run began."""
+        self.is_queued = self.is_running = False
+        self.took = took
+        self.used_at: Micros = 0
+
+
+class _Lane:
+    """Watches that wait to be run, and the time at which their share allows that."""
+
+    def __init__(self) -> None:
+        self.queue: deque[_Watch] = deque()
+        self.paid_until: Micros = 0
+
+
+class Watches(QueryCaller):
+    """The watched queries of one replica. As their `QueryCaller`, it has no role to write and holds no resources.
+
+    Invariants:
+
+    - Each poll is answered once, within `POLL_SECONDS`.
+    - A result is of a state that is not older than the state at the poll's arrival.
+    - A watch whose polls may have missed a change is queued or running.
+    - Results come only from a state whose queries need no confirmation.
+    """
+
+    def __init__(
+        self,
+        state: ReplicaState,
+        counts: GroupCounts,
+        run_queries: Callable[[Sequence[tuple[int, bytes]], QueryCaller], "Answers | None"],
+        may_serve: Callable[[], bool],
+        on_end: Callable[[], None],
+    ) -> None:
+        """Begin to watch the present state machine under the present leadership.
+
+        `may_serve` returns whether this node may answer the group's queries. `on_end` is called when the object has
+        answered all its polls, and takes no more.
+        """
+        self._state, self._queue, self._clock = state, state.apply_queue, state.context.clock
+        self._counts = counts
+        self._run_queries = run_queries
+        self._may_serve = may_serve
+        self._on_end = on_end
+        self._loop = asyncio.get_running_loop()
+        self._machine, self._leadership = state.applier.machine, state.raft.leadership
+        self._position = self._queue.position
+        self._tracker = state.applier.track_reads()
+        self._watches: dict[bytes, _Watch] = {}
+        """The least recently used watch is first."""
+        self._untracked: dict[_Watch, None] = {}
+        """The watches that any entry makes outdated."""
+        self._polls: deque[_Poll] = deque()
+        self._lanes = _Lane(), _Lane()
+        self._costs: dict[str, Micros] = {}
+        """The last cost of each method, as an estimate for a new watch."""
+        self._kept_bytes = 0
+        self._changed_at: Micros = 0
+        self._swept_at: Micros = 0
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at: Micros = 0
+        self._is_woken = self._awaits_idle = self._has_ended = False
+
+    def add_poll(self, body: bytes, seen: int, caller: QueryCaller, done: Callable[[Result], None]) -> None:
+        """Answer or hold a poll whose read index is applied. Call `refresh` first."""
+        now = self._clock.monotonic()
+        watch = self._watches.pop(body, None) or _Watch(body, self._costs.get(method_name_in(body), 0))
+        self._watches[body], watch.used_at = watch, now
+        watch.polls[poll := _Poll(watch, seen, caller, done, now + _POLL_TIME)] = None
+        self._polls.append(poll)
+        self._counts.watches += 1
+        if not (watch.is_outdated or watch.is_running) and watch.digest != seen:
+            if watch.result is None:
+                watch.is_outdated = True
+            else:
+                self._pay(self._lane_of(watch), self._answer(poll, watch.result))
+        self._enqueue(watch)
+        self.wake()
+
+    def refresh(self) -> bool:
+        """Find the watches that new entries have made outdated. Return False if this object has ended."""
+        state = self._state
+        if self._has_ended:
+            return False
+        is_same = state.applier.machine is self._machine and state.raft.leadership is self._leadership
+        if not (is_same and may_watch(state) and self._may_serve()):
+            self.end()
+            return False
+        if (position := self._queue.position) != self._position:
+            self._position, self._changed_at = position, self._clock.monotonic()
+            untracked, self._untracked = self._untracked, {}
+            for watch in (*untracked, *cast("list[_Watch]", self._tracker.pop_outdated())):
+                watch.is_outdated = True
+                self._enqueue(watch)
+        return True
+
+    def drop_departed(self) -> None:
+        """End the polls of watchers who have left, which would otherwise count until their time is up."""
+        if (now := self._clock.monotonic()) >= self._swept_at + _SWEEP_TIME or len(self._polls) <= _MAX_BATCH:
+            self._swept_at = now
+            for poll in [poll for poll in self._polls if not poll.caller.is_waiting()]:
+                self._answer(poll, _ASK_AGAIN)
+
+    def wake(self) -> None:
+        """Look for work soon, after the callers of the commands that were just applied have their results."""
+        if not self._is_woken:
+            self._is_woken = True
+            self._loop.call_soon(self._run)
+
+    def end(self) -> None:
+        """Send all watchers back to their first step, which finds the node and the class that serve them."""
+        if self._has_ended:
+            return
+        self._has_ended = True
+        if self._timer is not None:
+            self._timer.cancel()
+        self._tracker.close()
+        self._on_end()
+        while self._polls:
+            self._answer(self._polls.popleft(), _ASK_AGAIN)
+
+    # -- as the caller of the queries
+
+    def is_connected(self) -> bool:
+        return False
+
+    def may_write(self) -> bool:
+        return False
+
+    def is_waiting(self) -> bool:
+        return not self._has_ended
+
+    def observe(self, ask: Callable[[int, bytes], Result]) -> Callable[[int, bytes], Result]:
+        def run(machine: int, body: bytes) -> Result:
+            if (watch := self._watches.get(body)) is None:
+                return ask(machine, body)
+            began = self._clock.monotonic()
+            try:
+                return self._tracker.run(watch, partial(ask, machine, body))
+            finally:
+                watch.took = self._clock.monotonic() - began
+
+        return run
+
+    # -- scheduling
+
+    def _run(self) -> None:
+        self._is_woken = False
+        if not self.refresh():
+            return
+        now = self._clock.monotonic()
+        self._expire(now)
+        if not self._watches:
+            self.end()
+            return
+        waiting = [lane for lane in self._lanes if lane.queue]
+        if waiting and (lane := min(waiting, key=lambda lane: lane.paid_until)).paid_until <= now + _BURST:
+            if not self._queue.running:
+                self._run_batch(lane)
+            elif not self._awaits_idle:
+                self._awaits_idle = True
+                self._queue.queries.waiting.append(WaitingQuery(self._on_idle, self._on_stuck))
+        self._set_timer(now)
+
+    def _on_idle(self) -> None:
+        self._awaits_idle = False
+        self._run()  # at once, or the next entry would come first
+
+    def _on_stuck(self) -> None:
+        self._awaits_idle = False
+        self.end()
+
+    def _set_timer(self, now: Micros) -> None:
+        times = [self._polls[0].ends_at if self._polls else now + _POLL_TIME]
+        times += [lane.paid_until - _BURST for lane in self._lanes if lane.queue and not self._awaits_idle]
+        if not self._has_ended and (self._timer is None or min(times) < self._timer_at):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_at = min(times)
+            delay = 0 if self._timer_at <= now else max(self._timer_at - now, _TIMER_RESOLUTION)
+            self._timer = self._loop.call_later(delay / 1e6, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._run()
+
+    def _expire(self, now: Micros) -> None:
+        """End the polls that have waited long enough, and forget the watches that nobody has polled since."""
+        polls, is_due = self._polls, bool(self._polls) and self._polls[0].ends_at <= now + _TIMER_RESOLUTION
+        while polls and (polls[0].done is None or (is_due and polls[0].ends_at <= now + _SWEEP_TIME)):
+            self._answer(polls.popleft(), UNCHANGED)
+        if len(polls) > 4 * self._counts.watches + 1024:  # answered polls wait behind a quiet one
+            self._polls = deque(poll for poll in polls if poll.done is not None)
+        while (
+            self._watches and (oldest := next(iter(self._watches.values()))).used_at <= now - 2 * _POLL_TIME
+        ):
+            del self._watches[oldest.body]
+            self._keep(oldest, None)
+            self._untracked.pop(oldest, None)
+            self._tracker.forget(oldest)
+
+    def _lane_of(self, watch: _Watch) -> _Lane:
+        return self._lanes[watch.took >= _COSTLY]
+
+    def _enqueue(self, watch: _Watch) -> None:
+        if watch.is_outdated and watch.polls and not (watch.is_queued or watch.is_running):
+            watch.is_queued = True
+            self._lane_of(watch).queue.append(watch)
+
+    def _pay(self, lane: _Lane, cost: Micros) -> None:
+        now = self._clock.monotonic()
+        share = _BUSY_SHARE if now - self._changed_at < _BURST + cost else _IDLE_SHARE
+        lane.paid_until = max(lane.paid_until, now - cost) + cost * share
+
+    # -- running queries
+
+    def _run_batch(self, lane: _Lane) -> None:
+        batch: list[_Watch] = []
+        while lane.queue and len(batch) < _MAX_BATCH:
+            watch = lane.queue.popleft()
+            watch.is_queued = False
+            if any(poll.caller.is_waiting() for poll in watch.polls):
+                watch.is_running, watch.is_outdated, watch.runs = True, False, watch.runs + 1
+                self._untracked.pop(watch, None)
+                self._tracker.forget(watch)
+                batch.append(watch)
+            else:
+                for poll in list(watch.polls):
+                    self._answer(poll, _ASK_AGAIN)
+        if not batch:
+            return
+        on_answers = partial(self._on_answers, lane, batch, self._position)
+        if (answers := self._run_queries([(MACHINE, watch.body) for watch in batch], self)) is None:
+            self.end()
+        elif isinstance(answers, list):
+            on_answers(answers)
+        else:
+            answers.add_done_callback(lambda late: on_answers(late.result()))
+
+    def _on_answers(
+        self, lane: _Lane, batch: list[_Watch], position: object, answers: Sequence[Answer]
+    ) -> None:
+        for watch in reversed(batch[len(answers) :]):  # the time slice has ended
+            watch.is_running, watch.is_outdated, watch.is_queued = False, True, True
+            lane.queue.appendleft(watch)
+        self._pay(lane, _BATCH_COST + sum(watch.took for watch in batch[: len(answers)]))
+        for watch, answer in zip(batch, answers, strict=False):
+            since = None if isinstance(answer, Result) else self._clock.monotonic()
+            deliver_answer(answer, partial(self._on_result, watch, position, since))
+
+    def _on_result(self, watch: _Watch, position: object, late_since: Micros | None, result: Result) -> None:
+        """Give a run's result to the polls that it is new enough for. `position` is that of the state at its start."""
+        if not self.refresh():
+            return
+        self._counts.watch_runs += 1
+        watch.is_running, result, cost = False, Result(result.kind, result.body), 0
+        if late_since is not None:
+            cost = min(self._clock.monotonic() - late_since, _MAX_BACKGROUND_COST)
+            watch.took += cost
+        if result.kind not in RESULT_KINDS or self._watches.get(watch.body) is not watch:
+            watch.is_outdated = True
+            self._tracker.forget(watch)
+        elif result.kind is Kind.FAULT or late_since is not None or not self._tracker.tracks(watch):
+            watch.is_outdated |= position != self._position
+            self._untracked[watch] = None
+        if result.kind is Kind.OK:
+            self._costs[method_name_in(watch.body)] = watch.took
+        watch.digest = digest_of(result)
+        self._keep(watch, None if watch.is_outdated else result)
+        for poll in list(watch.polls):
+            if poll.seen != watch.digest and (poll.runs_before < watch.runs or not watch.is_outdated):
+                cost += self._answer(poll, result)
+        self._pay(self._lane_of(watch), cost)
+        self._enqueue(watch)
+        self.wake()
+
+    def _keep(self, watch: _Watch, result: Result | None) -> None:
+        self._kept_bytes -= 0 if watch.result is None else len(watch.result.body)
+        watch.result = None
+        if result is not None and self._kept_bytes + len(result.body) <= _MAX_KEPT_BYTES:
+            watch.result, self._kept_bytes = result, self._kept_bytes + len(result.body)
+
+    def _answer(self, poll: _Poll, result: Result) -> Micros:
+        """Answer a poll unless it has its answer, and return the estimated cost."""
+        if (done := poll.done) is None:
+            return 0
+        poll.done = None
+        del poll.watch.polls[poll]
+        self._counts.watches -= 1
+        done(result)
+        return _DELIVERY_COST + len(result.body) // _BYTES_PER_MICROSECOND
+
+
+def may_watch(state: ReplicaState) -> bool:
+    """Return whether a state's results may be kept and passed on, without a quorum's confirmation."""
+    may = state.may
+    return may.query and may.vouch

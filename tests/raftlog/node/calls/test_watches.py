@@ -1,0 +1,121 @@
+"""`Watches`: what watchers cost a node, its limits, and roles."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from raftlog import CallFailed
+from raftlog.core.ids import META_GROUP
+from raftlog.node.calls import watches
+from raftlog.transport.client import watching
+from statemachines.kv import KeyValue
+from tests.raftlog.server.access import support as access
+from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
+from tests.support.polling import until
+from tests.support.stock import Stock
+
+
+def counts_of(host):
+    return host.node.replica(META_GROUP).counts
+
+
+async def follow(watch, last):
+    while await watch.get() != last:
+        pass
+
+
+@pytest.mark.parametrize("keeps_results", [True, False])
+@cluster_test(machine=Stock)
+async def test_equal_watches_share_a_run_on_a_follower_and_other_rows_cause_none(
+    world, keeps_results, monkeypatch
+):
+    monkeypatch.setattr(watches, "_MAX_KEPT_BYTES", keeps_results << 20)
+    node = follower_of(world)
+    async with client_of(world, "c", [node], follow=False) as client:
+        await client.call(Stock.put, "tea", 0)
+        await client.watch(Stock.count, "tea").get()
+        watchers = [asyncio.create_task(follow(client.watch(Stock.count, "tea"), 1)) for _ in range(50)]
+        await asyncio.sleep(1)
+        runs = counts_of(node).watch_runs
+        assert (runs == 1) == keeps_results
+        for count in range(100):
+            await client.call(Stock.put, "milk", count)
+            await asyncio.sleep(0.1)
+        assert (counts_of(node).watch_runs, counts_of(node).watches) == (runs, 50)
+        await client.call(Stock.put, "tea", 1)
+        async with asyncio.timeout(0.2):
+            await asyncio.gather(*watchers)
+        assert (counts_of(node).watch_runs, counts_of(leader_of(world)).watch_runs) == (runs + 1, 0)
+    await asyncio.sleep(4 * watching.POLL_SECONDS)
+    assert node.node.replica(META_GROUP).watches is None
+
+
+@cluster_test(machine=Stock)
+async def test_costly_watches_leave_time_for_writers_and_cheap_watches(world):
+    async def count_writes():
+        ends, count = world.loop.time() + 3, 0
+        while world.loop.time() < ends:
+            await client.call(Stock.put, "tea", count := count + 1)
+        return count
+
+    async with client_of(world, "c", deadline=60) as client:
+        alone = await count_writes()
+        costly = [asyncio.create_task(follow(client.watch(Stock.total, 0.05, n), -1)) for n in range(40)]
+        await asyncio.sleep(6)
+        assert await count_writes() > 0.75 * alone
+        cheap = client.watch(Stock.count, "tea")
+        await cheap.get(0.2)
+        await client.call(Stock.put, "tea", -1)
+        assert await cheap.get(0.2) == -1
+        async with asyncio.timeout(8):
+            await asyncio.gather(*costly)
+
+
+@cluster_test(machine=Stock)
+async def test_a_full_node_rejects_new_watches_and_keeps_the_others(world, monkeypatch):
+    monkeypatch.setattr(watching, "MAX_WATCHES", 3)
+    async with client_of(world, "c") as client:
+        watchers = [asyncio.create_task(follow(client.watch(Stock.total), 1)) for _ in range(3)]
+        await asyncio.sleep(1)
+        late = client.watch(Stock.total)
+        with pytest.raises(CallFailed, match="already has 3 watches"):
+            await late.get(0.5)
+        await asyncio.sleep(2 * watching.POLL_SECONDS)
+        await client.call(Stock.put, "tea", 1)
+        await asyncio.gather(*watchers)
+        assert await late.get() == 1
+
+
+@cluster_test(machine=Stock)
+async def test_watches_that_come_and_go_do_not_fill_a_node(world, monkeypatch):
+    monkeypatch.setattr(watching, "MAX_WATCHES", 3)
+    for _ in range(10):
+        async with client_of(world, "c") as client, client.watch(Stock.total) as watch:
+            assert await watch.get() == 0
+            with suppress(TimeoutError):
+                await watch.get(0.05)
+
+
+@pytest.mark.real
+@pytest.mark.medium
+async def test_a_watcher_who_loses_the_role_gets_no_further_result(tmp_path):
+    async with (
+        access.guarded(tmp_path) as server,
+        access.client_of(server, tmp_path, "admin") as admin,
+        access.client_of(server, tmp_path, "reader") as reader,
+        access.client_of(server, tmp_path, "broker") as broker,
+        access.http_of(server, tmp_path, "reader") as http,
+    ):
+        with pytest.raises(CallFailed, match="needs the role"):
+            await broker.watch(KeyValue.get, "secret").get()
+        watch, stream = reader.watch(KeyValue.get, "secret"), await http.get("/v1/watch/get?key=secret")
+        assert await watch.get() is None
+        waiting = asyncio.create_task(watch.get())
+        await until(lambda: server.node.replica(META_GROUP).counts.watches == 2, timeout=60)
+        access.change_list(server, tmp_path, reader=["read:notes"])
+        await admin.call(KeyValue.put, "secret", "hidden")
+        with pytest.raises(CallFailed, match="needs the role"):
+            await waiting
+        text = await stream.text()
+        assert (text.count('"result"'), "event: failed" in text, "forbidden" in text) == (1, True, True), text

@@ -1,0 +1,64 @@
+"""`GET /v1/watch/QUERY`."""
+
+import json
+
+import aiohttp
+import pytest
+
+from tests.raftlog.server.http.support import served
+from tests.support.servers import HERE, member
+from tests.support.stock import Stock
+
+pytestmark = [pytest.mark.real, pytest.mark.medium]
+
+
+async def next_event(response):
+    while (text := (await response.content.readuntil(b"\n\n")).decode()).startswith(":"):
+        pass
+    fields = dict(line.split(": ", 1) for line in text.strip().split("\n"))
+    return fields.get("event"), json.loads(fields["data"])
+
+
+async def test_a_stream_has_results_and_declared_errors_and_ends_with_a_fault(tmp_path):
+    async with served(tmp_path, Stock) as http:
+        item = "tea &\n\ndata: 7"
+        count, share, total = [
+            await http.get(f"/v1/watch/{name}", params=params)
+            for name, params in [("count", {"item": item}), ("share", {"item": item}), ("total", {})]
+        ]
+        assert count.content_type == "text/event-stream"
+        missing = await (await http.post("/v1/count", json={"item": item})).json()
+        assert await next_event(count) == (None, missing)
+        assert [await next_event(each) for each in (share, total)] == [(None, {"result": n}) for n in (1, 0)]
+        for number in (2, 0):
+            await http.post("/v1/put", json={"item": item, "count": number})
+            assert await next_event(count) == await next_event(total) == (None, {"result": number})
+        while (event := await next_event(share))[0] is None:
+            pass
+        assert (event[0], await share.content.read()) == ("failed", b"")
+        count.close(), total.close()
+
+
+async def test_a_bad_request_has_its_status(tmp_path):
+    async with served(tmp_path, Stock) as http:
+        for path, status, text in [
+            ("put?item=tea&count=1", 400, "only a query"),
+            ("count", 400, "item"),
+            ("count?thing=tea", 400, "thing"),
+            ("total?seconds=many", 400, "seconds"),
+            ("nothing", 404, "nothing"),
+        ]:
+            async with http.get(f"/v1/watch/{path}") as response:
+                assert (response.status, text in await response.text()) == (status, True), path
+        paths = (await (await http.get("/v1/openapi.json")).json())["paths"]
+        assert paths["/v1/watch/count"]["get"]["parameters"][0]["name"] == "item"
+        assert "/v1/watch/put" not in paths
+
+
+async def test_a_stream_does_not_delay_a_shutdown(tmp_path):
+    async with aiohttp.ClientSession() as http:
+        async with member(tmp_path, Stock, http=HERE) as server:
+            stream = await http.get(f"http://{server.http_address}/v1/watch/total")
+            assert await next_event(stream) == (None, {"result": 0})
+        assert (await next_event(stream))[0] == "failed"
+        assert await stream.content.read() == b""

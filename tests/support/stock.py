@@ -1,0 +1,38 @@
+"""`Stock`, a class on a table whose queries are watched."""
+
+from typing import Annotated
+
+from raftlog import ByKey, Machine, MachineError, Table, command, query
+from tests.support.cluster import sim_loop
+
+
+class NoSuchItem(MachineError):
+    item: str
+
+
+class Stock(Machine):
+    counts: Annotated[Table[str, int], ByKey]
+
+    @command(shard_by="item")
+    def put(self, item: str, count: int | None) -> None:
+        if count is None:
+            del self.counts[item]
+        else:
+            self.counts[item] = count
+
+    @query(shard_by="item", errors=[NoSuchItem])
+    def count(self, item: str) -> int:
+        if item not in self.counts:
+            raise NoSuchItem(item)
+        return self.counts[item]
+
+    @query(shard_by="item")
+    def share(self, item: str) -> float:
+        return 1 / self.counts.get(item, 1)
+
+    @query(merge=lambda call, results: sum(results))
+    def total(self, seconds: float = 0, reader: int = 0) -> int:
+        """Add up all counts, which takes `seconds` of virtual time."""
+        if seconds:
+            sim_loop().spend(round(seconds * 1e6))
+        return sum(self.counts.values())
