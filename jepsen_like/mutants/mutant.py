@@ -36,7 +36,7 @@ from jepsen_like.sim.swarm import (
     SPLIT_SEEDS,
     SPREAD_SEEDS,
 )
-from jepsen_like.sim.swarm.features import FIRST_WITNESSES_SEED
+from jepsen_like.sim.swarm.features import FIRST_WATCHES_SEED, FIRST_WITNESSES_SEED
 from jepsen_like.sim.swarm.optional_features import FIRST_LATER_SEED
 
 Kind: TypeAlias = Literal["safety", "durability", "liveness", "harness", "checker"]
@@ -94,10 +94,16 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether clients must make witnessed reads. Seeds then start at `FIRST_WITNESSES_SEED`."""
     orphaned: bool = False
     """Whether a switch must happen without any old code. Seeds then start at `FIRST_WITNESSES_SEED` too."""
+    watches: bool = False
+    """Whether clients must watch queries. Seeds then start at `FIRST_WATCHES_SEED`."""
+    tables: bool = False
+    """Whether a plan with `watches` must have tables."""
 
     @property
     def first_seed(self) -> int:
         """The first seed whose plan can have the features that the bug needs."""
+        if self.watches:
+            return FIRST_WATCHES_SEED
         if self.witnesses or self.orphaned:
             return FIRST_WITNESSES_SEED
         if self.spread:
@@ -137,6 +143,8 @@ class Focus(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             and (not self.resets or (plan.resets == "crashes and cuts" and plan.workload.leases > 0))
             and (not self.witnesses or bool(plan.workload.witnessed) or plan.has_feature("witnesses"))
             and (not self.orphaned or any(isinstance(each, Deploy) and each.accepts for each in plan.faults))
+            and (not self.watches or plan.has_feature("watches"))
+            and (not self.tables or plan.has_feature("tables"))
             and (not self.swaps or plan.workload.swaps > 0)
             and self.machine in (None, plan.machine)
             and (self.window is None or plan.settings.max_recent <= self.window)

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
+from itertools import count
 from types import TracebackType
 from typing import Self, TypeAlias
 
@@ -212,6 +213,7 @@ class SimDialer:
         self._host = host
         self._timeout = timeout
         self._links: list[SimLink] = []
+        self._link_numbers = count(1)
         network.add_component(host, self)
 
     async def dial(self, address: str, purpose: Purpose = Purpose.CALLS) -> Link:
@@ -222,6 +224,8 @@ class SimDialer:
             listener = network.listener("client", address)
             if isinstance(listener, SimLinkServer) and listener.serves(purpose):
                 client_end, node_end = SimLink.pair(network, self._host, node_host, purpose)
+                if purpose is Purpose.CALLS:  # the calls of two links may have the same numbers
+                    client_end.set_lane(f"{LANES[purpose]}/{next(self._link_numbers)}")
                 listener.accept(node_end, self._host, purpose)
                 network.carry(node_host, self._host, lambda: _complete_dial(answer, client_end))
             else:

@@ -15,9 +15,11 @@ from jepsen_like.faults import (
     Crash,
     Deploy,
     DiskStall,
+    FailAlone,
     Failpoint,
     Kill,
     MemberChange,
+    Partition,
     RemoveGroup,
     StoreTrouble,
 )
@@ -63,6 +65,17 @@ def linked(*faults: AnyFault, links: Linking) -> Plan:
     return single_node(*groups, *faults, seconds=3, machine="topics", links=links, settings=SLOW_TIMERS)
 
 
+def watched(*faults: AnyFault, voters: int = 3, features: tuple[str, ...] = ()) -> Plan:
+    return replace(
+        plan(*faults, voters=voters, span=3 * SECOND),
+        machine="journals",
+        resets="crashes",
+        workload=Workload(clients=2, rate=2.0, keys=6),
+        combination=Combination(features=("watches", *features), has_kafka=False, last_level=LEVEL - 1),
+    )
+
+
+WATCHED_TABLES = watched(voters=1, features=("tables",))
 # The power fails again and again between the write and the sync of a batch of several sectors.
 TORN_WRITES = single_node(
     *(
@@ -121,6 +134,14 @@ PLANS = {
         workload=LIGHT,
     ),
     "earlier_confirmation_is_reused": deposed_leader_plan(),
+    "watch_misses_the_last_change": WATCHED_TABLES,
+    "watch_misses_an_insertion": WATCHED_TABLES,
+    # The watchers lose their nodes, and can reach only a node that has been cut off for a while.
+    "watch_goes_back_after_a_reconnect": watched(
+        Partition(at=SECOND, sides=(("n3",), ("n1", "n2")), span=3 * SECOND // 2),
+        Kill(at=2 * SECOND, nodes=("n1", "n2"), down=SECOND // 2),
+    ),
+    "fenced_replica_answers_watchers": watched(FailAlone(at=3 * SECOND // 2, node="n2", how="file")),
     "commit_forgets_earlier_abort": LONG_EPOCHS,
     "old_epoch_learns_later_outcome": LONG_EPOCHS,
     # A rejection arrives after the acknowledgement of entries that the follower received later.

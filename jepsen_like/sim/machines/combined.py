@@ -4,6 +4,7 @@ import asyncio
 from typing import ClassVar
 
 from jepsen_like.sim.machines.journals import Journals
+from jepsen_like.sim.machines.kv_v1 import raise_local_error
 from jepsen_like.sim.machines.library import with_surcharge
 from jepsen_like.sim.machines.topics import Records
 from raftlog import Context, Delivery, Event, command, handler, query
@@ -44,6 +45,10 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
     def read_fees(self, key: str) -> list[int]:
         return self.fees.get(key, [])
 
+    @query(merge=lambda call, results: sorted(row for rows in results for row in rows))
+    def read_between(self, start: str, stop: str) -> list[tuple[str, list[str]]]:
+        return self._rows_between(start, stop)
+
     @command(shard_by="key")
     def add_receipt(self, key: str, value: str, delivery: str) -> None:
         self.receipts.setdefault(key, []).append((value, delivery))
@@ -57,7 +62,11 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
         self.receipts = {key: receipts for key, receipts in self.receipts.items() if owns(key)}
         self.fees = {key: fees for key, fees in self.fees.items() if owns(key)}
 
+    def _rows_between(self, start: str, stop: str) -> list[tuple[str, list[str]]]:
+        return sorted(row for row in self.journals.items() if start <= row[0] < stop)
+
     def _append(self, context: Context, key: str, value: str) -> int:
+        raise_local_error()
         self.fees.setdefault(key, []).append(with_surcharge(self.fee))
         if key.startswith(HANDLED):
             context.emit(ReceiptDue(key, value), key=key)

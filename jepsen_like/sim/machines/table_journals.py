@@ -20,6 +20,10 @@ class TableJournals(BilledJournals, Shelves):
         BilledJournals.__init__(self)
         Shelves.__init__(self)
 
+    def _rows_between(self, start: str, stop: str) -> list[tuple[str, list[str]]]:
+        """Read only a range, and not the number of rows, which would reveal every insertion to a watch."""
+        return list(self.journals.range(start, stop))
+
     def _leave_traces(self, context: Context, key: str) -> None:
         """Append to the key's journal, now and in a timer. Readers, subscribers and the handler must not notice."""
         self._append(context, key, ROLLED_BACK)

@@ -14,6 +14,7 @@ from raftlog.core.ids import Micros
 FIRST_TABLES_SEED = 1_000_001_000
 FIRST_WITNESSES_SEED = 1_000_100_000
 FIRST_BLOCKING_SEED = 1_000_200_000
+FIRST_WATCHES_SEED = 1_000_600_000
 _CLIENTS = "jepsen_like.sim.node.clients"
 _KAFKA = "jepsen_like.sim.node.spread"
 
@@ -126,6 +127,21 @@ FEATURES = (
         "event/blocking-response",
         gates=("event/blocking-timeout",),
         first_seed=FIRST_BLOCKING_SEED,
+    ),
+    Feature(
+        "watches",
+        "event/watched-change",
+        feature_plans.disturb_watchers,
+        gates=(
+            *(f"event/watched-{query}" for query in ("read", "read_all", "read_between", "read_fees")),
+            *(
+                f"event/watched-after-{event}"
+                for event in ("timeout", "failure", "reconnection", "failover", "split", "switch", "recovery")
+            ),
+            "event/watched-at-follower",
+            "event/poll-at-fenced-replica",
+        ),
+        first_seed=FIRST_WATCHES_SEED,
     ),
 )
 

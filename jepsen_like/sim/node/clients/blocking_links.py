@@ -17,15 +17,12 @@ class SimBlockingDialer(SimDialer):
     def __init__(self, network: SimNetwork, host: str, count: Callable[[str], None]) -> None:
         super().__init__(network, host)
         self._count = count
-        self._dialed = 0
 
     def reaches_directly(self, address: str) -> bool:
         return True
 
     async def dial_blocking(self, address: str) -> tuple[BlockingLink, Link]:
         link = cast(SimLink, await self.dial(address))
-        self._dialed += 1
-        link.set_lane(f"client {self._dialed}")  # each blocking link numbers its own calls
         return _BlockingLink(link, self._count), link
 
 

@@ -9,6 +9,7 @@ from jepsen_like.sim.machines.combined import MigratedJournals
 from jepsen_like.sim.machines.registry import classes_for
 from jepsen_like.sim.node.clients.callers import OVERTIME, Caller
 from jepsen_like.sim.node.clients.journal_history import final_state, serving_groups
+from jepsen_like.sim.node.clients.journal_watchers import JournalWatchers
 from jepsen_like.sim.node.clients.journal_writers import JournalWriters
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
@@ -46,6 +47,8 @@ class CombinedWorkload:
         self._journals = JournalWriters(plan)
         parts: list[FeatureWorkload] = [resolve_name(feature.workload)(plan) for feature in features]
         self._parts: list[FeatureWorkload] = [self._journals, *parts]
+        if plan.has_feature("watches"):  # the only workload that shares the journals' history
+            self._parts.append(JournalWatchers(plan, self._journals))
         self._restorable = [
             part for part, feature in zip(parts, features, strict=True) if not feature.needs_kafka
         ]

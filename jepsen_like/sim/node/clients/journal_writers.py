@@ -66,10 +66,10 @@ class JournalWriters:
         self._steady_kinds = [
             kind for name, kinds in _STEADY_KINDS.items() if plan.has_feature(name) for kind in kinds
         ]
-        self._history = JournalHistory()
+        self.history = JournalHistory()
         self._own_lengths: Counter[tuple[str, str]] = Counter()
         """The greatest length that each client has written or read of each journal."""
-        self._subscribers = JournalSubscribers(self._history, self._keys)
+        self._subscribers = JournalSubscribers(self.history, self._keys)
         self._repeatable: list[Write] = []
         """The writes with an idempotency key that no client is sending."""
         self._is_deposing = False
@@ -152,7 +152,7 @@ class JournalWriters:
                     tasks.create_task(self._call_any(caller, kinds, keys))
 
     async def _call_any(self, caller: Caller, kinds: Sequence[str] = (), keys: Sequence[str] = ()) -> None:
-        history, random = self._history, caller.random
+        history, random = self.history, caller.random
         key, now = random.choice(keys or self._keys), caller.world.loop.micros
         with suppress(CallFailed, CallUnknown):
             match random.choice(kinds or self._kinds):
@@ -176,12 +176,16 @@ class JournalWriters:
                         caller, self._repeatable.pop(random.randrange(len(self._repeatable)))
                     )
                 case _:
-                    await self._send(caller, history.new_write(key))
+                    await self.append(caller, key)
+
+    async def append(self, caller: Caller, key: str) -> None:
+        """Append a new value to a journal, and record the outcome."""
+        await self._send(caller, self.history.new_write(key))
 
     async def _send(self, caller: Caller, write: Write) -> None:
         async def append() -> None:
             length = await caller.call(Journals.append, write.key, write.value)
-            self._history.observe(write.key, length, write.value, caller.world.loop.micros)
+            self.history.observe(write.key, length, write.value, caller.world.loop.micros)
             self._own_lengths |= Counter({(caller.name, write.key): length})
 
         await _record(
@@ -197,14 +201,14 @@ class JournalWriters:
 
     async def _read(self, caller: Caller, key: str) -> None:
         if caller.level == _BOUNDED:
-            known = self._history.length_at(key, caller.world.loop.micros - _MAX_STALENESS)
+            known = self.history.length_at(key, caller.world.loop.micros - _MAX_STALENESS)
         elif caller.level == Level.OWN_WRITES:
             known = self._own_lengths[caller.name, key]
         else:
-            known = 0 if caller.level == Level.LOCAL else self._history.lengths[key]
+            known = 0 if caller.level == Level.LOCAL else self.history.lengths[key]
         values = await caller.call(Journals.read, key)
         self._own_lengths |= Counter({(caller.name, key): len(values)})
-        self._history.observe_read(key, values, known, caller.world.loop.micros)
+        self.history.observe_read(key, values, known, caller.world.loop.micros)
 
     async def _read_each(self, caller: Caller, keys: Sequence[str]) -> None:
         """Read concurrently, so that reads of different levels share a frame."""
@@ -219,10 +223,10 @@ class JournalWriters:
             caller.world.trace.count("event/levels-mixed")
 
     async def _read_all(self, caller: Caller) -> None:
-        known = self._history.lengths.copy()
+        known = self.history.lengths.copy()
         journals = await _merged_journals(caller, "G16")
         for key in self._keys:
-            self._history.observe_read(key, journals.get(key, ()), known[key], caller.world.loop.micros)
+            self.history.observe_read(key, journals.get(key, ()), known[key], caller.world.loop.micros)
 
     # -- after the faults
 
@@ -230,7 +234,7 @@ class JournalWriters:
         """Write and read the keys that the caller can reach, and repeat the oldest idempotent write."""
         keys = reachable_keys(caller, self._keys)
         for key in caller.random.sample(keys, min(len(keys), 1)):
-            await self._send(caller, self._history.new_write(key))
+            await self.append(caller, key)
         if caller.probed_host is None and self._repeatable:
             await self._send_once(caller, self._repeatable.pop(0))
         await self._read_each(caller, keys)
@@ -239,7 +243,7 @@ class JournalWriters:
         """Wait for the timers of the reachable keys, and read the events if the node has all groups."""
         world, keys = caller.world, reachable_keys(caller, self._keys)
         limit = world.loop.micros + _TIMER_PATIENCE
-        while waiting := [write for write in self._history.unseen_timers() if write.key in keys]:
+        while waiting := [write for write in self.history.unseen_timers() if write.key in keys]:
             if world.loop.micros > limit:
                 raise Violation("G17", f"the timer of {waiting[0]} does not run")
             await asyncio.sleep(0.3)
@@ -256,13 +260,13 @@ class JournalWriters:
                 raise Violation("G19", f"{key} is read from one group, and written to another")
 
         journals = await _merged_journals(caller, "G19")
-        self._history.check_contains("G19", journals, moment)
+        self.history.check_contains("G19", journals, moment)
         async with asyncio.TaskGroup() as tasks:
             for key in self._keys:
                 tasks.create_task(append(key))
 
     def check_run(self, world: World) -> None:
-        self._history.check_logs(world)
+        self.history.check_logs(world)
 
 
 def journal_keys(plan: Plan) -> list[str]:

@@ -35,6 +35,8 @@ from raftlog.core.versions import LEVEL
 from raftlog.core.witnesses import Witnesses
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.code_gate import CodeGate
+from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
@@ -42,6 +44,8 @@ from raftlog.node.conditions import Notice
 from raftlog.node.log_writer import DurabilityListener, LogWriter
 from raftlog.node.replica import Replica
 from raftlog.storage.snapshots import Manifest
+from raftlog.transport.client.frames import Query
+from raftlog.transport.client.watching import RESULT_KINDS, UNCHANGED
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
 _FORWARDS = {Forward: "forward", ForwardReply: "forward-answer"}
@@ -84,6 +88,7 @@ class ObservedNode(Node):
         self._heartbeats.receive = partial(self._receive_heartbeats, self._heartbeats.receive)  # type: ignore[method-assign]
         self.placer.receive = self.peers._on_report = partial(self._receive_report, self.placer.receive)  # type: ignore[method-assign]
         self.read_witnessed = partial(self._count_witnessed, self.read_witnessed)
+        self.poll = partial(self._observe_poll, self.poll)
         context.decisions.process_started(self._id)
 
     @property
@@ -144,6 +149,33 @@ class ObservedNode(Node):
         if self.core_of(group).state.committed < len(observed.checker.log):
             trace.count("event/witnessed-at-stale-leader")
         return True
+
+    def _observe_poll(
+        self,
+        poll: Callable[..., bool],
+        group: GroupId,
+        query: Query,
+        caller: QueryCaller,
+        done: Callable[[Result], None],
+    ) -> bool:
+        """Check that a held poll gets a result only while the replica's state may be passed on (F7)."""
+        if (replica := self._replicas.get(group)) is None:
+            return poll(group, query, caller, done)
+        fence, trace = replica.raft.state.fence, self._context.trace
+
+        def check(result: Result) -> None:
+            if result.kind in RESULT_KINDS and result != UNCHANGED and not self._silent:
+                if fence.active or not (replica.state.may.query and replica.state.may.vouch):
+                    why = "is fenced" if fence.active else "may not serve its state"
+                    problem = Violation("F7", f"{self._name} answers a watcher, although it {why}")
+                    self._context.fail_run(self._context.groups[group].with_name(problem))
+                if not replica.raft.leads:
+                    trace.count("event/watched-at-follower")
+            done(result)
+
+        if fence.active:
+            trace.count("event/poll-at-fenced-replica")
+        return poll(group, query, caller, check)
 
     def open_group(self, group: GroupId, machine: Callable[[], StateMachine]) -> None:
         if self.wal.listed.cluster is not None and not self._silent:

@@ -16,8 +16,8 @@ from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, draw, features
 from jepsen_like.sim.swarm.combined import generate_combined_plan
 from jepsen_like.sim.swarm.features import (
     FEATURES,
-    FIRST_BLOCKING_SEED,
     FIRST_TABLES_SEED,
+    FIRST_WATCHES_SEED,
     choose_features,
     feature_gates,
     features_of,
@@ -56,7 +56,7 @@ def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
 
 
 def test_later_seeds_combine_tables_with_everything_except_history() -> None:
-    chosen = [{each.name for each in choose_features(FIRST_BLOCKING_SEED + number)} for number in range(500)]
+    chosen = [{each.name for each in choose_features(FIRST_WATCHES_SEED + number)} for number in range(500)]
     counts = Counter(name for names in chosen if "tables" in names for name in names)
     assert {each.name for each in FEATURES} - counts.keys() == {"history"}
     assert min(counts.values()) >= 10
@@ -141,6 +141,14 @@ def test_a_combined_run_can_be_repeated() -> None:
     assert result.outcome == "passed", result.problem
     assert sum(name.startswith("pair/") for name in result.coverage) == 6
     assert run(plan) == result
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(FIRST_WATCHES_SEED, FIRST_WATCHES_SEED + 3))
+def test_watches_outlive_the_faults_of_combined_seeds(seed: int) -> None:
+    result = run(draw(seed, "node"))
+    assert result.outcome == "passed", f"seed {seed}: {result.oracle}: {result.problem}"
+    assert {"event/watched-after-reconnection", "event/watched-after-recovery"} <= set(result.coverage)
 
 
 @pytest.mark.slow
