@@ -160,18 +160,21 @@ def depose_leader(plan: Plan, random: Random) -> Plan:
 
 
 def disturb_watchers(plan: Plan, random: Random) -> Plan:
-    """Let watchers reconnect while a node lags, or let a command fail on one node, which is then fenced."""
+    """Let watchers reconnect while a node lags, and let a command fail on one node, which is then fenced."""
     at, node = busy_time(random), random.choice(plan.names[: plan.voters])
     if random.random() < 0.5:
         cut = faults.Partition(at=at - SECOND // 2, sides=((node,), plan.names), span=SECOND)
         kill = faults.Kill(at=at + SECOND // 4, nodes=(LEADER,), down=_outage(random))
-        return with_faults(
+        plan = with_faults(
             replace(plan, resets="crashes" if plan.resets == "none" else plan.resets), cut, kill
         )
     # A divergence excuses nodes from the comparisons of states, on which the oracles of these features rely.
     if any(map(plan.has_feature, ("deployments", "splits"))):
         return plan
-    return with_faults(plan, faults.FailAlone(at=at, node=node, how="file"))
+    return with_faults(
+        plan,
+        faults.FailAlone(at=busy_time(random), node=random.choice(plan.names[: plan.voters]), how="file"),
+    )
 
 
 def _rolling(random: Random, names: Sequence[str]) -> Iterator[tuple[Micros, str]]:

@@ -99,6 +99,9 @@ def _may_lack_events(world: World, caller: Caller) -> bool:
     # A damaged node gets a snapshot even if the plan has none, and a probe cannot turn to another node.
     if caller.probed_host is not None and counts["fault/damage"] and counts["event/snapshot-installed"]:
         return True
+    # So does a fenced node.
+    if caller.probed_host is not None and counts["effect/fenced"]:
+        return True
     # So does a node in a deployment. With a full disk it has events only in memory, and loses them when it is killed.
     if caller.probed_host is not None and counts["fault/disk-full"] and counts["event/code-switched"]:
         return True

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Any, NamedTuple, cast
 
+from jepsen_like.faults import FailAlone
 from jepsen_like.sim.machines.combined import BilledJournals
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.node.clients.callers import (
@@ -30,13 +31,13 @@ from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import CallFailed, CallUnknown
-from raftlog.machine.method import Method
 
 _GRACE_SECONDS = 8.0
 """How long after the client's deadline `QueryWatch` promises a result or `CallFailed`."""
 _DEADLINE_SECONDS = 1.0
 """The deadline of the watchers' own clients, which many faults outlast."""
 _APPENDS_PER_SECOND = 6.0
+_FENCE_POLL: Micros = 1_000
 _TIMEOUTS = (0.002, 0.05, 0.5, 0.5)
 """The timeouts of `get` in seconds. The shortest often interrupts a poll on its way."""
 _PAUSES = (0.0, 0.0, 0.0, 0.1, 0.7)
@@ -44,7 +45,8 @@ _PAUSES = (0.0, 0.0, 0.0, 0.1, 0.7)
 
 
 class _Query(NamedTuple):
-    method: Method[..., ..., Any]
+    method: Any
+    """A `Method`. A type checker would bind that descriptor to the tuple."""
     args: tuple[str, ...]
     keys: Sequence[str]
     """The keys whose journals or fees the query returns."""
@@ -122,6 +124,22 @@ class JournalWatchers:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(keep_watching(10 * until))
             tasks.create_task(keep_watching(2.0))
+            if host is not None:
+                await self._watch_when_fenced(caller, until, host)
+
+    async def _watch_when_fenced(self, caller: Caller, until: float, host: Host) -> None:
+        """Begin a watch as soon as the node is fenced, because a small state is replaced within milliseconds."""
+        world = caller.world
+
+        def is_fenced() -> bool:
+            cores = (host.core_of(group.id) for group in serving_groups(world))
+            return any(core is not None and core.state.fence.active for core in cores)
+
+        if any(isinstance(fault, FailAlone) and fault.node == host.name for fault in world.plan.faults):
+            await world.wait_until(round(until * 1e6) - world.loop.micros, is_fenced, _FENCE_POLL)
+            watcher = self._new_watcher(caller, self._queries[0], host)
+            async with watcher.watch:
+                await watcher.follow(until, 0.0)
 
     def _new_watcher(self, caller: Caller, query: _Query, host: Host | None) -> "_Watcher":
         self._watchers.append(watcher := _Watcher(caller, query, self._writers.history, host))
