@@ -34,6 +34,8 @@ R_co = TypeVar("R_co", covariant=True)
 class _Poll(NamedTuple):
     call: PendingCall
     answer: "asyncio.Future[Result]"
+    expires_at: float
+    """The deadline by `QueryWatch._waited`."""
 
 
 class QueryWatch(Generic[R_co]):
@@ -74,6 +76,11 @@ class QueryWatch(Generic[R_co]):
         self._polls: dict[Engine, _Poll] = {}
         self._last: int | None = None
         self._repeats = 0
+        self._time_away = 0.0
+        """The part of the loop's time in which nobody has waited for a result."""
+        self._left_at = 0.0
+        self._expires_at: float | None = None
+        """The deadline, by `_waited`, for finding and reading the groups. No timeout of `get` or split renews it."""
         self._is_closed = False
 
     async def __aenter__(self) -> Self:
@@ -86,7 +93,12 @@ class QueryWatch(Generic[R_co]):
         return self
 
     async def __anext__(self) -> R_co:
-        result = await self._next_result()
+        loop = asyncio.get_running_loop()
+        self._time_away += loop.time() - self._left_at
+        try:
+            result = await self._next_result()
+        finally:
+            self._left_at = loop.time()
         try:
             return cast(R_co, decode_result(self._query, result))
         except MachineError as error:
@@ -110,6 +122,10 @@ class QueryWatch(Generic[R_co]):
         self._is_closed = True
         self._forget_groups()
 
+    def _waited(self) -> float:
+        """Return the seconds spent waiting for results. A watcher's pauses must not use up a deadline."""
+        return asyncio.get_running_loop().time() - self._time_away
+
     async def _calls(self) -> Calls | None:
         return None if self._is_closed else await self._connect()
 
@@ -120,11 +136,13 @@ class QueryWatch(Generic[R_co]):
                 await asyncio.sleep(REPEAT_SECONDS)
             failure = await self._send_polls(calls)
             if failure is None and self._polls:
+                self._expires_at = min(poll.expires_at for poll in self._polls.values())
                 await self._wait_for_polls()
                 failure = self._take_answers()
             if failure is not None:
                 self._forget_groups()
                 if failure is not MISROUTED and await self._calls() is not None:
+                    self._expires_at = None
                     raise call_error(self._query.call.where, failure)
             elif (result := self._merged()) is not None and digest_of(result) != self._last:
                 self._last = digest_of(result)
@@ -133,16 +151,21 @@ class QueryWatch(Generic[R_co]):
 
     async def _send_polls(self, calls: Calls) -> Result | None:
         """Give each group a poll, unless it has one. Return a failure if the groups cannot be found."""
-        method = self._query.call
+        method, timeout = self._query.call, calls.deadline + POLL_SECONDS
         if not self._parts:
-            expires_at = asyncio.get_running_loop().time() + calls.deadline
+            if self._expires_at is None:
+                self._expires_at = self._waited() + timeout
+            expires_at = self._time_away + min(self._expires_at, self._waited() + calls.deadline)
             if isinstance(found := await calls._find_engines(method, self._body, expires_at), Result):
                 return found
             self._parts = dict.fromkeys(found if isinstance(found, list) else [found])
+            timeout = max(self._expires_at - self._waited(), 0.0)
         for engine in self._parts if not self._is_closed else ():
             if engine not in self._polls:
-                seen, timeout = self._digests.get(engine, NOTHING), calls.deadline + POLL_SECONDS
-                self._polls[engine] = _Poll(*engine.queue_poll(self._body, seen, timeout, method))
+                call, answer = engine.queue_poll(
+                    self._body, self._digests.get(engine, NOTHING), timeout, method
+                )
+                self._polls[engine] = _Poll(call, answer, self._waited() + timeout)
         return None
 
     async def _wait_for_polls(self) -> None:

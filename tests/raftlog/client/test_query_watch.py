@@ -93,6 +93,21 @@ async def test_a_watch_follows_a_failover(world, fault):
             world.network.resume(old.name)
 
 
+@cluster_test(machine=Stock)
+async def test_timeouts_of_get_do_not_renew_the_deadline_for_finding_the_groups(world):
+    async with client_of(world, "c", deadline=2) as client:
+        world.network.isolate("c", [host.name for host in world.hosts])
+        watch = client.machine("stock").watch(Stock.total)
+
+        async def wait_in_short_steps():
+            for _ in range(2 + 2 * round(POLL_SECONDS)):
+                await assert_quiet(watch, 1)
+
+        with pytest.raises(CallFailed):
+            await wait_in_short_steps()
+        world.network.heal()
+
+
 @pytest.mark.parametrize("is_client_cut", [False, True])
 @pytest.mark.parametrize("pause", [0.1, POLL_SECONDS - 0.2])
 @cluster_test(machine=Stock)
