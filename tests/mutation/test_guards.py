@@ -28,9 +28,9 @@ GUARDED = [
 QUICKLY_GUARDED = [
     mutant
     for mutant in GUARDED
-    if not mutant.tests or not all(":check_oracles" in test for test in mutant.tests)
+    if not mutant.tests or mutant.focus.watches or not all(":check_oracles" in test for test in mutant.tests)
 ]
-"""The other guarded mutants each need a whole simulation, which tests the simulator's oracles."""
+"""The other guarded mutants each need a longer simulation, which tests the simulator's oracles."""
 OTHERS = [
     mutant
     for table in (TABLE, ARCHIVES, PLACEMENT, MAINTENANCE, SPLITS, SPREAD)
