@@ -23,7 +23,8 @@ def follow(
 ) -> int:
     """Run the blocks of a page, or of the sections with these anchors, and count the promised outputs that appeared.
 
-    A promised output is a `text` block, or a comment `# prints ...`. Ports 8001 to 8003 are replaced by free ones.
+    A promised output is a `text` block, a comment `# prints ...`, or a comment `# streams ...` with the first line of a
+    command that goes on. Ports 8001 to 8003 are replaced by free ones.
     `populate` runs after each cluster has started, to write the data that the page assumes.
     """
     first = _three_ports()
@@ -71,6 +72,9 @@ class _Reader:
                 assert any(each.startswith("The console") for each in process.stdout), line
                 self._reloading = process if "--reload" in line else self._reloading
                 self._populate()
+            elif comment.startswith("streams "):
+                assert process.stdout.readline().strip() == comment.removeprefix("streams "), line
+                self.seen += 1
             elif "meanwhile" in comment:
                 self._beside.append(process)
             else:

@@ -10,4 +10,4 @@ from tests.docs.reader import follow
 @pytest.mark.slow
 def test_the_guide_prints_the_documented_output(tmp_path, monkeypatch):
     monkeypatch.setenv(MAX_SEEDS_VARIABLE, "1")
-    assert follow("docs/own-store.md", tmp_path) == 4
+    assert follow("docs/own-store.md", tmp_path) == 5

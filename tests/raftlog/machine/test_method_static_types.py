@@ -6,8 +6,9 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, NamedTuple, assert_type
 
+from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.user_code import UserCode
-from raftlog import ByKey, Table, check_machine
+from raftlog import BlockingClient, ByKey, Client, Table, check_machine
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.errors import MachineError
@@ -50,6 +51,16 @@ class Purse(Machine):
     def count(self) -> int:
         return self.coins
 
+    @query
+    def covers(self, price: int) -> bool:
+        return price <= self.coins
+
+    @query(errors=[Spent])
+    def left_after(self, price: int) -> int:
+        if price > self.coins:
+            raise Spent(self.coins)
+        return self.coins - price
+
 
 def test_a_call_takes_exactly_the_parameters_of_its_method() -> None:
     assert encode_call(Purse.add, 3) == encode_call(Purse.add, coins=3) == b"\x92\xa3add\x03"
@@ -75,6 +86,24 @@ def test_a_result_has_exactly_the_type_of_its_method() -> None:
     assert_type(decode_result(Purse.toss, Result(Kind.OK, b"\x90")), tuple[bool, ...])
     assert_type(decode_result(Purse.count, Result(Kind.OK, b"\x00")), int)
     decode_result(Purse.empty, Result(Kind.OK, b"\xc0"))
+
+
+async def a_watch_has_the_types_of_its_query(
+    client: Client, blocking: BlockingClient, simulated: SimulatedClient
+) -> None:
+    """Never run. Only a watch yields declared errors; a call raises them."""
+    async for result in client.watch(Purse.covers, 3):
+        assert_type(result, bool)
+    assert_type(next(blocking.watch(Purse.covers, price=3)), bool)
+    assert_type(await simulated.watch(Purse.covers, 3).get(), bool)
+    assert_type(await client.watch(Purse.left_after, 3).get(), int | MachineError)
+    assert_type(blocking.watch(Purse.left_after, 3).get(), int | MachineError)
+    assert_type(await simulated.watch(Purse.left_after, 3).get(), int | MachineError)
+    assert_type(await client.call(Purse.left_after, 3), int)
+    client.watch(Purse.covers, "3")  # type: ignore[call-overload]
+    client.watch(Purse.left_after)  # type: ignore[call-overload]
+    blocking.watch(Purse.covers)  # type: ignore[call-overload]
+    blocking.watch(Purse.left_after, "3")  # type: ignore[call-overload]
 
 
 def test_on_an_instance_methods_are_called_as_written() -> None:

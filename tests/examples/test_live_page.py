@@ -1,0 +1,70 @@
+"""The page of examples/live_page in a real browser."""
+
+import asyncio
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import pytest
+
+from jepsen_like.real.raft_cluster import raft_cluster
+from tests.raftlog.server.console.browser import browser, needs_browser
+from tests.support import ROOT
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, needs_browser]
+
+FOLDER = ROOT / "examples" / "live_page"
+MARKUP = "<img src=x onerror=alert(1)> & <b>why</b>?"
+
+
+@contextmanager
+def application(addresses) -> Iterator[tuple[subprocess.Popen, str]]:
+    """Run the example's server, and yield its process and its URL."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        command = [sys.executable, "-m", "uvicorn", "app:app", "--fd", str(listener.fileno())]
+        environment = {**os.environ, "RAFTLOG_NODES": ",".join(addresses)}
+        with subprocess.Popen(command, cwd=FOLDER, env=environment, pass_fds=[listener.fileno()]) as process:
+            try:
+                yield process, f"http://127.0.0.1:{listener.getsockname()[1]}/"
+            finally:
+                process.kill()
+
+
+@pytest.fixture
+def nodes(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(FOLDER)
+    with raft_cluster(tmp_path, machine="questions:Questions") as cluster:
+        yield cluster
+
+
+@pytest.mark.asyncio
+async def test_the_page_follows_a_failover_and_shows_when_it_is_out_of_contact(nodes):
+    with application(nodes.addresses) as (server, url):
+        async with browser() as page:
+            await page.go(url)
+            await page.shows("Live", "#status")
+            await page.type("input", MARKUP)
+            await page.press("Enter")
+            await page.shows(f"▲ 1 {MARKUP}", "ol")
+            assert await page.run("document.querySelectorAll('img, b').length") == 0
+
+            await asyncio.to_thread(nodes.kill, "leader")
+            await page.click("▲")
+            await page.shows("▲ 2", "ol")
+            assert page.errors == []
+
+            await asyncio.to_thread(nodes.kill, "leader")  # no quorum is left
+            await page.shows("Out of contact", "#status")
+            await asyncio.to_thread(nodes.heal)
+            await page.shows("Live", "#status")  # although the result is the same
+
+            server.send_signal(signal.SIGSTOP)  # the socket stays open
+            await page.shows("Out of contact", "#status")
+            server.send_signal(signal.SIGCONT)
+            await page.click("▲")
+            await page.shows("▲ 3", "ol")
+            await page.shows("Live", "#status")
