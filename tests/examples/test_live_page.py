@@ -26,10 +26,12 @@ def application(addresses) -> Iterator[tuple[subprocess.Popen, str]]:
     """Run the example's server, and yield its process and its URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         command = [sys.executable, "-m", "uvicorn", "app:app", "--fd", str(listener.fileno())]
-        environment = {**os.environ, "RAFTLOG_NODES": ",".join(addresses)}
+        environment = {**os.environ, "RAFTLOG_TEST_CLUSTER": ",".join(addresses)}
         with subprocess.Popen(command, cwd=FOLDER, env=environment, pass_fds=[listener.fileno()]) as process:
             try:
-                yield process, f"http://127.0.0.1:{listener.getsockname()[1]}/"
+                url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+                listener.close()  # or the browser would wait forever for a server that has failed
+                yield process, url
             finally:
                 process.kill()
 
