@@ -47,7 +47,8 @@ class QueryWatch(Generic[R_co]):
     - Results may be skipped, but the last one always arrives. A watch that nobody reads holds at most one.
     - A declared error is yielded as a result.
     - Without a node that reaches a quorum, iteration raises `CallFailed` within the client's deadline plus 8 seconds.
-      An undeclared exception raises `MachineFault`. After either error, you may go on iterating.
+      An undeclared exception raises `MachineFault`. After either error, you may go on iterating. The first result
+      after `CallFailed` may equal the one before, and shows that contact is back.
 
     One task iterates, and any task may call `close`.
 
@@ -142,7 +143,7 @@ class QueryWatch(Generic[R_co]):
             if failure is not None:
                 self._forget_groups()
                 if failure is not MISROUTED and await self._calls() is not None:
-                    self._expires_at = None
+                    self._expires_at = self._last = None
                     raise call_error(self._query.call.where, failure)
             elif (result := self._merged()) is not None and digest_of(result) != self._last:
                 self._last = digest_of(result)

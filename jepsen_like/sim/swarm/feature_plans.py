@@ -169,7 +169,7 @@ def disturb_watchers(plan: Plan, random: Random) -> Plan:
             replace(plan, resets="crashes" if plan.resets == "none" else plan.resets), cut, kill
         )
     # A divergence excuses nodes from the comparisons of states, on which the oracles of these features rely.
-    if any(map(plan.has_feature, ("deployments", "classes", "splits"))):
+    if any(map(plan.has_feature, ("deployments", "splits"))):
         return plan
     return with_faults(
         plan,

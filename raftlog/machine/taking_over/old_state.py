@@ -46,6 +46,8 @@ class Replayed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     emitted: Sequence[Emitted]
     emitted_size: int
     state: AttributeDigest | None
+    may_have_diverged: bool = False
+    """Whether a command has failed for a reason that other hosts may not have."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -113,7 +115,14 @@ class OldState:
                 is_digested = entry.index in digested
                 state = applier.run_isolated(digest_attributes, applier.machine) if is_digested else None
                 replayed.append(
-                    Replayed(results, applier.digest, applier.emitted, applier.emitted_size, state)
+                    Replayed(
+                        results,
+                        applier.digest,
+                        applier.emitted,
+                        applier.emitted_size,
+                        state,
+                        applier.may_have_diverged,
+                    )
                 )
                 if entry.kind is EntryKind.NO_OP and entry.payload == MARK:
                     self._digest_mark()

@@ -386,6 +386,19 @@ class EventStream:
             self._from, self._open_rows, self._size, self._unwritten = self._end, [], 0, 0
             await self._ring.clear()
 
+    async def take_back(self, first: Index) -> None:
+        """Remove the events of the entries from `first` on, and the earlier ones that share a file with them."""
+        await self.flush()
+        async with self._writing:
+            self._batches.clear()
+            self._open_rows, self._size, self._unwritten = [], 0, 0
+            self._from = self._end = min(self._end, Position(first))
+            try:
+                await self._ring.truncate(self._end)
+            except DiskError:
+                with suppress(DiskError):
+                    await self._ring.clear()
+
     async def discard(self) -> None:
         """Discard all events, because the state that emitted them was wrong.
 

@@ -90,6 +90,10 @@ class _Replay:
         """Whether the helper has run all entries with their own sources and environment."""
         self.withheld = deque[tuple[Index, Sequence[Emitted], int]]()
         """The index, the events and their size, for each entry whose results have yet to be verified."""
+        self.doubtful_at: Index = 0
+        """The last entry with a failure that may be this host's alone."""
+        self.published_to: Index = 0
+        """The last entry whose events this replay has added to the node's stream."""
         self._last_command: Index = 0
         self.results_to = self.state_to = self.index
         """The indexes up to which a snapshot, the node's own records or the log's digests vouch for the replay."""
@@ -102,6 +106,11 @@ class _Replay:
     def is_reliable(self) -> bool:
         """Whether the state may replace that of a node which has really run the commands."""
         return self.is_exact or min(self.results_to, self.state_to) >= self.index
+
+    @property
+    def trusted_to(self) -> Index:
+        """The index up to which subscribers may get the events."""
+        return self.index if self.is_exact and self.doubtful_at <= self.results_to else self.results_to
 
     def run_as(self, code: Code) -> None:
         """Note that the helper runs the entries of a code."""
@@ -324,6 +333,8 @@ class Standby:
                 attempts = 0
             except OldCodeUnusable as error:
                 attempts += 1
+                if isinstance(error, _Differs) and self._replay is not None:
+                    await self._take_back_events(self._replay)
                 if not isinstance(error, _Unproved) and await self._has_replaced_damaged_base():
                     return
                 if isinstance(error, _Unproved) or self._replay is None or attempts >= _MAX_ATTEMPTS:
@@ -485,6 +496,8 @@ class Standby:
             self._check(replay, entry, progress, entry.index - entries[0].index)
             replay.meta = SnapshotMeta(entry.id, self._state.membership_at(entry.index), entry.log_time)
             replay.digest = replayed.digest
+            if replayed.may_have_diverged:
+                replay.doubtful_at = entry.index
             self._queue.on_followed(entry.index)
             if self._queue.events is not None:
                 replay.withheld.append((entry.index, replayed.emitted, replayed.emitted_size))
@@ -496,7 +509,7 @@ class Standby:
             and (switch := record_in(entries[len(progress.replayed)])) is not None
         ):
             replay.confirm(switch.marked, replay.index)  # the helper compares the digests before the code
-        self._publish(replay, replay.index if replay.is_exact else replay.results_to)
+        self._publish(replay, replay.trusted_to)
         self.learn(progress.deployment)
         if progress.groups is not None:
             self._applier.adopt_group_list(progress.groups)
@@ -506,9 +519,18 @@ class Standby:
         replay.next_code = progress.next_code
 
     def _publish(self, replay: _Replay, last: Index) -> None:
-        """Add the events up to an index to the node's stream, which never takes an event back."""
-        while replay.withheld and replay.withheld[0][0] <= last and self._queue.events is not None:
-            self._queue.events.add_events(*replay.withheld.popleft())
+        """Add the events up to an index to the node's stream."""
+        while (
+            replay.withheld and replay.withheld[0][0] <= last and (events := self._queue.events) is not None
+        ):
+            if (index := replay.withheld[0][0]) == events.end.index:
+                replay.published_to = index
+            events.add_events(*replay.withheld.popleft())
+
+    async def _take_back_events(self, replay: _Replay) -> None:
+        """Remove the unverified events of a replay that has turned out wrong. They come with a peer's snapshot."""
+        if replay.published_to > replay.results_to and self._queue.events is not None:
+            await self._queue.events.take_back(replay.results_to + 1)
 
     def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:
         """Compare an entry's outcome with the node's own records. The helper has compared it with the log's."""

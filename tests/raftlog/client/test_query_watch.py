@@ -123,6 +123,7 @@ async def test_a_watcher_learns_in_time_that_it_is_cut_off(world, is_client_cut,
             await watch.get(2 + 2 * POLL_SECONDS)
         world.network.heal()
         await asyncio.sleep(5)
+        assert await watch.get(5) == 0
         await client.call(Stock.put, "tea", 1)
         assert await watch.get(5) == 1
 

@@ -263,7 +263,7 @@ class _Watcher:
                 )
 
     def _check_result(self, result: dict[str, list[Any]]) -> None:
-        if [result] == self.results[-1:]:
+        if [result] == self.results[-1:] and "failure" not in self._interruptions:
             raise Violation("F7", f"{self} repeats {result}")
         may_differ = self.query.has_fees and _may_fees_differ(self._world)
         for key, values in result.items():

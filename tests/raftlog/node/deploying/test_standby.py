@@ -1,6 +1,7 @@
 """A standby hands its class only a state that is known to be the acknowledged state."""
 
 import asyncio
+import errno
 from unittest.mock import patch
 
 import pytest
@@ -19,6 +20,7 @@ from raftlog.node.state.marks import Marks
 from raftlog.node.state.replay_check import ReplayCheck
 from tests.raftlog.node.deploying.support import (
     Dearer,
+    Dearest,
     Paid,
     Reworded,
     Till,
@@ -32,7 +34,7 @@ from tests.raftlog.node.deploying.support import (
     wait_until_in_force,
 )
 from tests.raftlog.node.state.support import stop
-from tests.support.cluster import leader_of, machine_of, node_of, wait_for_log_line
+from tests.support.cluster import client_of, leader_of, machine_of, node_of, wait_for_log_line
 from tests.support.polling import until
 
 
@@ -45,6 +47,41 @@ class Taxing(Till):
     def pay(self, context: Context) -> int:
         self.taxes += 7
         return super().pay(context)
+
+
+class Unlucky(Till):
+    """Stands for the same code on a host where a command fails."""
+
+    name = "Till"
+
+    @command
+    def pay(self, context: Context) -> int:
+        if len(self.fees) == 2 and not self.taxes:
+            self.taxes = 1
+            raise OSError(errno.EIO, "only here")
+        return super().pay(context)
+
+
+@pytest.mark.parametrize("wrong", [Unlucky, Dearest])
+@till_test()
+async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong):
+    async def read_fees(count):
+        async with client_of(world, "subscriber", [follower], follow=False) as client, asyncio.timeout(30):
+            async with client.subscribe(Paid) as events:
+                return [(await anext(events)).fee for _ in range(count)]
+
+    follower, *others = sorted(world.hosts, key=lambda host: host is leader_of(world))
+    follower.codes.stored = dict.fromkeys(follower.codes.stored, wrong)
+    with patch.object(Switching, "run"):
+        await restart(world, Dearer, follower)
+        await pay(world, 4)
+        early = asyncio.create_task(read_fees(5 if wrong is Unlucky else 0))
+        await asyncio.sleep(0.5)
+    await restart(world, Dearer, *others)
+    await wait_until_in_force(*world.hosts)
+    await pay(world)
+    assert await read_fees(5) == [1, 1, 1, 1, 2]
+    assert await early in ([], [1, 1, 1, 1, 2])
 
 
 class Deduplicating(Machine, emits=[Paid]):
