@@ -13,6 +13,7 @@ from raftlog.machine.result import Result
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import LevelKind
 from raftlog.transport.client.frames import (
+    MAX_FRAME_CALLS,
     POSITION_ONLY,
     ClientFrame,
     Routing,
@@ -85,7 +86,7 @@ class FrameBuilder:
         if sessions.current is None and sessions.opening is None and queues.has_unsent_command():
             sessions.open()
         # The frame's budget in calls and in bytes: what the flow control window has left.
-        room = limits.window_calls - len(in_flight.calls)
+        room = min(MAX_FRAME_CALLS, limits.window_calls - len(in_flight.calls))
         size = min(limits.frame_bytes, limits.window_bytes - in_flight.bytes)
         commands: list[PendingCall] = []
         queries: list[PendingCall] = []

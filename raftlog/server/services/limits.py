@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from raftlog.core.entry import MAX_COMMANDS
+from raftlog.transport.client.frames import MAX_FRAME_CALLS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,7 +18,7 @@ class ServiceLimits:
 
     command_bytes: int = 1 << 20
     """Max size of the body of one command or query."""
-    frame_calls: int = 8_192
+    frame_calls: int = MAX_FRAME_CALLS
     """Max commands and queries in one frame."""
     frame_bytes: int = (12 << 20) - (64 << 10)
     """Max size of a response frame, and so of a single result. It must fit into a transport message."""

@@ -22,6 +22,8 @@ from raftlog.transport.struct_codec import BadFrame, StructCodec, parse
 T = TypeVar("T")
 
 PROTOCOL_VERSION = 1
+MAX_FRAME_CALLS = 8_192
+"""The max number of commands and queries in a client's frame."""
 MAX_PROBED_GROUPS = 1024
 _MAX_PROBE_BYTES = 16 * MAX_PROBED_GROUPS
 

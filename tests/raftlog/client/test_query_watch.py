@@ -8,6 +8,7 @@ import pytest
 
 from raftlog import BlockingClient, CallFailed, MachineFault
 from raftlog.node.client_requests import ClientRequests
+from raftlog.transport.client.frames import MAX_FRAME_CALLS
 from raftlog.transport.client.watching import POLL_SECONDS
 from statemachines.kv import KeyValue
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of, wait_for_leader
@@ -54,6 +55,15 @@ async def test_a_slow_watcher_skips_results_and_gets_the_last(world):
         for count in range(1, 20):
             await client.call(Stock.put, "tea", count)
         assert await follow_until(watch, 19) == [1, 19]
+
+
+@pytest.mark.medium
+@cluster_test(machine=Stock)
+async def test_a_client_starts_more_watches_at_once_than_fit_into_a_frame(world):
+    async with client_of(world, "c") as client:
+        watches = [client.watch(Stock.count, "tea") for _ in range(MAX_FRAME_CALLS + 1)]
+        await client.call(Stock.put, "tea", 1)
+        assert set(await asyncio.gather(*(watch.get() for watch in watches))) == {1}
 
 
 @cluster_test(machine=Stock)
