@@ -24,6 +24,7 @@ from bench import (
     splitting,
     spreading,
     tables,
+    watches,
     witnesses,
 )
 from bench.__main__ import main
@@ -193,6 +194,16 @@ def test_deployments_are_measured_beside_restarts(tmp_path: Path) -> None:
 def test_a_table_is_measured_beside_a_dict(tmp_path: Path) -> None:
     result = run_for_json(tmp_path, tables.main, "--entries 20000 --rounds 1")
     assert all(figure["ratio"]["median"] > 0 for figure in result)
+
+
+@pytest.mark.accept
+def test_watches_are_measured(tmp_path: Path) -> None:
+    report = run_for_json(tmp_path, watches.main, "--watchers 10 --rounds 1 --seconds 0.5")
+    assert all(delay["from_start_ms"] > delay["from_acknowledgement_ms"] for delay in report["delays"])
+    assert all(cost["ratio"]["median"] > 0 for cost in report["costs"])
+    results = {cost["case"]: cost["results"] for cost in report["costs"] if cost["system"] == "raftlog"}
+    assert list(results) == ["keys, all written", "keys, others written", "equal scans", "different scans"]
+    assert results["keys, all written"] > results["keys, others written"] == 0
 
 
 @pytest.mark.accept
