@@ -4,7 +4,7 @@ A shared host's speed can change by half within minutes. Such noise slows adjace
 stable.
 """
 
-import pathlib
+import time
 from collections.abc import Collection, Sequence
 from random import Random
 
@@ -50,5 +50,5 @@ def speed_ratio(turns: Sequence[Sample], other: Sequence[Sample]) -> Range:
 
 def processor_micros(processes: Collection[int]) -> float:
     """Return the total CPU microseconds of the processes, at nanosecond resolution (`cpu_used` only resolves 10 ms)."""
-    files = [file for pid in processes for file in pathlib.Path(f"/proc/{pid}/task").glob("*/schedstat")]
-    return sum(int(file.read_text().split()[0]) for file in files) / 1e3
+    # These are the ids from clock_getcpuclockid(3). Unlike /proc's files per thread, they include ended threads.
+    return sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in processes) / 1e3
