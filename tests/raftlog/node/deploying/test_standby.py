@@ -66,9 +66,12 @@ class Unlucky(Till):
 @till_test()
 async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong):
     async def read_fees(count):
-        async with client_of(world, "subscriber", [follower], follow=False) as client, asyncio.timeout(30):
-            async with client.subscribe(Paid) as events:
-                return [(await anext(events)).fee for _ in range(count)]
+        async with (
+            client_of(world, "subscriber", [follower], follow=False) as client,
+            asyncio.timeout(30),
+            client.subscribe(Paid) as events,
+        ):
+            return [(await anext(events)).fee for _ in range(count)]
 
     follower, *others = sorted(world.hosts, key=lambda host: host is leader_of(world))
     follower.codes.stored = dict.fromkeys(follower.codes.stored, wrong)
