@@ -203,8 +203,8 @@ class _HolderStream:
         self._numbers = count(1)
         self._unsent: dict[int, ClientFrame] = {}
         """The frames of the callers that still wait, by call number, so a stalled holder cannot fill the memory."""
-        self._cancelled: list[int] = []
-        """The numbers of the sent queries that were given up since the last ping."""
+        self._cancelled: dict[GroupId, list[int]] = {}
+        """The numbers of each group's sent queries that were given up since the last ping."""
         self._has_unsent = asyncio.Event()
         self._waiting: dict[int, asyncio.Future[tuple[Result, NodeFrame] | None]] = {}
 
@@ -219,7 +219,7 @@ class _HolderStream:
         finally:
             is_given_up = self._waiting.pop(number).cancelled()
             if self._unsent.pop(number, None) is None and is_given_up and frame.queries:
-                self._cancelled.append(number)
+                self._cancelled.setdefault(frame.group, []).append(number)
 
     def end(self, reason: str) -> None:
         self.end_reason = self.end_reason or reason
@@ -244,8 +244,9 @@ class _HolderStream:
         idle_pings = 0
         while self._waiting or idle_pings < _IDLE_SECONDS / _PING_SECONDS:
             # The response to a ping tells a slow call from a dead node, so pings continue between calls.
-            cancelled, self._cancelled = tuple(self._cancelled), []
-            await link.send(encode_client_frame(ClientFrame(cancelled=cancelled)))
+            cancelled, self._cancelled = self._cancelled or {META_GROUP: []}, {}
+            for group, numbers in cancelled.items():
+                await link.send(encode_client_frame(ClientFrame(group=group, cancelled=tuple(numbers))))
             idle_pings += 1
             loop = asyncio.get_running_loop()
             ping_at = loop.time() + _PING_SECONDS

@@ -5,16 +5,20 @@ import json
 
 import pytest
 
-from raftlog import Compacted, Position, shard_of_key
+from raftlog import Compacted, Position, encode_call, shard_of_key
+from raftlog.machine.state_machine import MACHINE
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.services import CallRefused
+from raftlog.transport.client.consistency import LevelKind
+from raftlog.transport.client.frames import Query
+from raftlog.transport.client.watching import NOTHING, digest_of
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
 from statemachines.topics.link_state import EventsLink, FillLink, TableLink
 from statemachines.topics.links.runner import LinkRunner
-from tests.raftlog.server.services.gateways import drain, keys_in, outsider, own_node_at, unary_at
+from tests.raftlog.server.services.gateways import drain, gateway_of, keys_in, outsider, own_node_at, unary_at
 from tests.support.cluster import SMALL, client_of, cluster_test
 from tests.support.placement import add_placed, change_placement, group_leader, hosts_of, wait_until_balanced
 
@@ -115,3 +119,22 @@ async def test_links_deliver_once_while_both_ends_move_away_and_back(world):
         ]
         [whole] = await client.call(Topics.links, "none")
         assert "create a connector for each shard, such as store.0" in whole.status.error
+
+
+@cluster_test()
+async def test_a_holder_learns_that_a_forwarded_query_was_given_up(world):
+    def poll(seen):
+        return gateway.run(
+            group, Query(LevelKind.LINEARIZABLE, MACHINE, 1, encode_call(Counter.read), 0, seen)
+        )
+
+    [group] = await add_placed(world, "visits", Counter, replicas=1)
+    gateway = gateway_of(world, await outsider(world, group))
+    replica = group_leader(world, group).node.replica(group)
+    waiting = asyncio.create_task(poll(digest_of((await poll(NOTHING)).result)))
+    await asyncio.sleep(0.1)
+    assert replica.counts.watches == 1
+    waiting.cancel()
+    await asyncio.sleep(1)
+    replica.watches.drop_departed()
+    assert replica.counts.watches == 0
