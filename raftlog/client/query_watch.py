@@ -77,6 +77,7 @@ class QueryWatch(Generic[R_co]):
         self._polls: dict[Engine, _Poll] = {}
         self._last: int | None = None
         self._repeats = 0
+        self._answered_at = 0.0
         self._time_away = 0.0
         """The part of the loop's time in which nobody has waited for a result."""
         self._left_at = 0.0
@@ -133,8 +134,10 @@ class QueryWatch(Generic[R_co]):
     async def _next_result(self) -> Result:
         """Wait for a result that differs from the last. A cancellation leaves the polls running."""
         while (calls := await self._calls()) is not None:
-            if self._repeats > len(self._parts):
-                await asyncio.sleep(REPEAT_SECONDS)
+            # A timeout of `get` must not renew the pause, or short timeouts would prevent all polls.
+            pause = self._answered_at + REPEAT_SECONDS - asyncio.get_running_loop().time()
+            if self._repeats > len(self._parts) and pause > 0:
+                await asyncio.sleep(pause)
             failure = await self._send_polls(calls)
             if failure is None and self._polls:
                 self._expires_at = min(poll.expires_at for poll in self._polls.values())
@@ -182,6 +185,7 @@ class QueryWatch(Generic[R_co]):
                 return result
             is_repeated = result != UNCHANGED and digest_of(result) == self._digests.get(engine)
             self._repeats = self._repeats + 1 if is_repeated else 0
+            self._answered_at = asyncio.get_running_loop().time()
             if result != UNCHANGED:
                 self._parts[engine], self._digests[engine] = result, digest_of(result)
         return None

@@ -2,11 +2,13 @@
 
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
 
 from raftlog import BlockingClient, CallFailed, MachineFault
+from raftlog.core.ids import META_GROUP
 from raftlog.node.client_requests import ClientRequests
 from raftlog.transport.client.frames import MAX_FRAME_CALLS
 from raftlog.transport.client.watching import POLL_SECONDS
@@ -172,6 +174,24 @@ async def test_a_watch_polls_a_node_of_an_earlier_release_a_few_times_a_second(w
             await client.call(Stock.put, "tea", 1)
             assert await watch.get(0.5) == 1
     assert 10 < poll.call_count < 30
+
+
+@cluster_test(machine=Stock)
+async def test_short_timeouts_of_get_do_not_renew_the_pause_after_repeated_results(world):
+    async with client_of(world, "c") as client:
+        watch = client.watch(Stock.total)
+        assert await watch.get() == 0
+        await assert_quiet(watch, POLL_SECONDS + 1)
+        for _ in range(2):
+            await assert_quiet(watch, 0.1)
+            leader_of(world).node.replica(META_GROUP).watches.end()  # the retry gets the same result
+        await assert_quiet(watch, 0.1)
+        await client.call(Stock.put, "tea", 1)
+        results = []
+        for _ in range(10):
+            with suppress(TimeoutError):
+                results.append(await watch.get(0.1))
+        assert results == [1]
 
 
 @cluster_test(machine=Stock)
