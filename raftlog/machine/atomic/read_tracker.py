@@ -16,7 +16,7 @@ _MAX_RANGES: Final = 1024
 _Range: TypeAlias = tuple[bytes, bytes]
 """The keys with `start <= key < stop`."""
 _Value: TypeAlias = tuple[bool, str]
-"""Names an attribute, or with True the number of rows of a table."""
+"""Names an attribute, or with True the `key_version` of a table whose rows were counted."""
 
 
 class _Record:
@@ -43,10 +43,13 @@ class TableReadTracker(ReadTracker):
         self._ranges = {name: _RangeIndex() for name in store.tables}
         self._values: dict[_Value, tuple[object, dict[Hashable, None]]] = {}
         """Each value that was read, with its readers."""
+        self._is_closed = False
         for table in store.tables.values():
             table.rows.changed_keys = []
 
     def run(self, reader: Hashable, query: Callable[[], Result]) -> Result:
+        if self._is_closed:
+            return query()
         store, record = self._store, _Record(reader)
         attributes: dict[str, bytes | None] = {}
         reads = {name: Reads() for name in store.tables}
@@ -56,20 +59,19 @@ class TableReadTracker(ReadTracker):
                 table.rows.reads = reads[name]
             result = query()
         finally:
-            if (
-                store.read_attributes is attributes
-            ):  # otherwise this query was abandoned, and another is running
-                store.read_attributes = None
-                for table in store.tables.values():
-                    table.rows.reads = None
+            # An abandoned query must leave the recording and the record of a later run alone.
+            if is_recorded := store.read_attributes is attributes:
+                self._stop_recording()
+        if not is_recorded:
+            return result
         record.values = {(False, name): data for name, data in attributes.items()}
         for name, read in reads.items():
             ranges = list(dict.fromkeys((start, stop) for start, stop in read.ranges if start < stop))
             if len(ranges) > _MAX_RANGES:
                 ranges = [(min(ranges)[0], max(stop for _, stop in ranges))]
             record.ranges[name] = ranges
-            if read.count is not None:
-                record.values[True, name] = read.count
+            if read.key_version is not None:
+                record.values[True, name] = read.key_version
         self._new.append(record)
         return result
 
@@ -80,8 +82,9 @@ class TableReadTracker(ReadTracker):
     def pop_outdated(self) -> list[Hashable]:
         self._index_new()
         outdated: dict[Hashable, None] = {}
-        for value, (seen, readers) in self._values.items():
-            if self._current(value) != seen:
+        attributes = self._store.attributes.copy()  # of one state, although a command may be running
+        for (is_count, name), (seen, readers) in self._values.items():
+            if (self._store.tables[name].rows.key_version if is_count else attributes.get(name)) != seen:
                 outdated |= readers
         for name, table in self._store.tables.items():
             if (keys := _pop_changed_keys(table.rows)) is None:
@@ -103,8 +106,15 @@ class TableReadTracker(ReadTracker):
                 del self._values[value]
 
     def close(self) -> None:
+        self._is_closed = True
+        self._stop_recording()  # a stuck query never does, and the reads of all commands would pile up
         for table in self._store.tables.values():
             table.rows.changed_keys = None
+
+    def _stop_recording(self) -> None:
+        self._store.read_attributes = None
+        for table in self._store.tables.values():
+            table.rows.reads = None
 
     def _index_new(self) -> None:
         while self._new:
@@ -118,10 +128,6 @@ class TableReadTracker(ReadTracker):
                 readers[record.reader] = None
                 if earlier != seen:  # at least one of the readers is outdated
                     self._values[value] = object(), readers
-
-    def _current(self, value: _Value) -> object:
-        is_count, name = value
-        return self._store.tables[name].rows.count if is_count else self._store.attributes.get(name)
 
 
 def _pop_changed_keys(rows: Rows) -> list[bytes] | None:

@@ -103,7 +103,8 @@ class Reads:
     def __init__(self) -> None:
         self.ranges: list[list[bytes]] = []
         """The start and the stop of each range of keys, also of those that were absent."""
-        self.count: int | None = None
+        self.key_version: int | None = None
+        """The `Rows.key_version` at which the query has counted the rows."""
 
 
 class Rows:
@@ -120,6 +121,8 @@ class Rows:
         self._stored = Records(files)
         self.version = 0
         """Incremented by each change, which invalidates a running `scan`."""
+        self.key_version = 0
+        """Incremented when `put` adds or removes a key. Unlike `count`, it never returns to an earlier value."""
         self.on_key: Callable[[bytes, bool], None] | None = None
         """Called with each key that `put` adds or removes, and with whether the key now exists."""
         self.reads: Reads | None = None
@@ -143,7 +146,7 @@ class Rows:
     def read_count(self) -> int:
         """Return `count` to a command or query."""
         if self.reads is not None:
-            self.reads.count = self.count
+            self.reads.key_version = self.key_version
         return self.count
 
     def read_size(self) -> int:
@@ -190,8 +193,10 @@ class Rows:
             values.insert(at, value)
             rows, growth = 1, len(key) + len(value)
         if growth:
-            if rows and self.on_key is not None:
-                self.on_key(key, rows > 0)
+            if rows:
+                self.key_version += 1
+                if self.on_key is not None:
+                    self.on_key(key, rows > 0)
             self.count += rows
             self.size += growth
             record.size += growth + rows * _ROW_BYTES

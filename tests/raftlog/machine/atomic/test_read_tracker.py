@@ -24,6 +24,7 @@ READS = {
     "greatest": lambda self, *_: next(reversed(self.rows.values()), None),
     "copy": lambda self, *_: self.rows.copy(),
     "equal": lambda self, key, _: self.rows == {key: 1},
+    "nested": lambda self, key, _: (list(self.rows), self.rows.get(key)),
     "chosen": lambda self, *_: self.rows.get(self.chosen),
     "joined": lambda self, key, other: [self.rows.get(self.links.get(each, "")) for each in (key, other)],
 }
@@ -41,6 +42,8 @@ class Shelf(Machine):
                 self.rows[key] = value
             case "remove":
                 self.rows.pop(key, None)
+            case "move":
+                self.rows[other] = self.rows.pop(key)
             case "link":
                 self.links[key] = other
             case "choose":
@@ -123,3 +126,54 @@ def test_rows_log_no_keys_after_the_last_watch():
     shelf.tracker.close()
     shelf.replica.call(Shelf.change, "put", "a", "", 1)
     assert shelf.replica.state._raftlog_store.tables["rows"].rows.changed_keys is None
+
+
+def test_too_many_ranges_become_one_that_contains_them_all(monkeypatch):
+    monkeypatch.setattr(read_tracker, "_MAX_RANGES", 1)
+    shelf = Watched()
+    shelf.run(("nested", "a", ""))
+    assert shelf.change("put", "c") == [("nested", "a", "")]
+
+
+def test_a_later_reader_of_an_attribute_does_not_hide_its_change():
+    shelf = Watched()
+    shelf.run(("chosen", "early", ""))
+    shelf.replica.call(Shelf.change, "choose", "b", "", 1)
+    shelf.run(("chosen", "late", ""))
+    assert ("chosen", "early", "") in shelf.tracker.pop_outdated()
+
+
+def test_a_half_stored_command_does_not_hide_a_changed_count(monkeypatch):
+    def put_and_check(key, value):
+        put(key, value)
+        if value is None:  # the table has no rows for a moment, as when the query ran
+            outdated.extend(shelf.tracker.pop_outdated())
+
+    shelf, outdated = Watched(), []
+    shelf.run(("len", "", ""))
+    shelf.replica.call(Shelf.change, "put", "a", "", 1)
+    rows = shelf.replica.state._raftlog_store.tables["rows"].rows
+    put = rows.put
+    monkeypatch.setattr(rows, "put", put_and_check)
+    shelf.replica.call(Shelf.change, "move", "a", "b", 1)
+    assert outdated == [("len", "", "")]
+
+
+def test_an_abandoned_query_does_not_replace_the_reads_of_a_later_run():
+    shelf, reader = Watched(), ("get", "a", "")
+    shelf.tracker.run(reader, partial(shelf.run, reader))  # the outer run reads nothing, and ends last
+    assert shelf.change("put", "a") == [reader]
+
+
+@pytest.mark.parametrize("closes_first", [False, True])
+def test_commands_record_no_reads_while_an_abandoned_query_is_stuck(closes_first):
+    def stuck():
+        if not closes_first:
+            shelf.tracker.close()
+        assert (store.tables["rows"].rows.reads, store.read_attributes) == (None, None)
+
+    shelf = Watched()
+    store = shelf.replica.state._raftlog_store
+    if closes_first:
+        shelf.tracker.close()
+    shelf.tracker.run("stuck", stuck)
