@@ -5,8 +5,10 @@ from contextlib import suppress
 
 import pytest
 
-from raftlog import CallFailed
+from raftlog import CallFailed, encode_call
 from raftlog.core.ids import META_GROUP
+from raftlog.machine.leader_view import PATIENT_CALLER
+from raftlog.machine.result import Kind, Result
 from raftlog.node.calls import watches
 from raftlog.transport.client import watching
 from statemachines.kv import KeyValue
@@ -70,6 +72,34 @@ async def test_costly_watches_leave_time_for_writers_and_cheap_watches(world):
         assert await cheap.get(0.2) == -1
         async with asyncio.timeout(8):
             await asyncio.gather(*costly)
+
+
+@cluster_test(machine=Stock)
+async def test_a_background_run_does_not_answer_a_poll_that_came_after_a_write(world):
+    def run_in_background(calls, caller):
+        runs.append(world.loop.create_future())
+        return runs[-1:]
+
+    async def poll(done):
+        assert held.refresh()
+        held.add_poll(encode_call(Stock.total), watching.NOTHING, PATIENT_CALLER, done)
+        await asyncio.sleep(0.01)
+
+    runs, early, late = [], [], []
+    old, new = Result(Kind.OK, b"\0"), Result(Kind.OK, b"\1")
+    replica = leader_of(world).node.replica(META_GROUP)
+    held = watches.Watches(replica.state, replica.counts, run_in_background, lambda: True, lambda: None)
+    async with client_of(world, "c") as client:
+        await poll(early.append)
+        await client.call(Stock.put, "tea", 1)
+        await poll(late.append)
+        runs[0].set_result(old)
+        await asyncio.sleep(1)
+        assert (early, late) == ([old], [])
+        runs[1].set_result(new)
+        await asyncio.sleep(0.01)
+        assert late == [new]
+    held.end()
 
 
 @cluster_test(machine=Stock)

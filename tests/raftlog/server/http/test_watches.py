@@ -5,7 +5,9 @@ import json
 import aiohttp
 import pytest
 
+from raftlog.core.ids import META_GROUP
 from tests.raftlog.server.http.support import served
+from tests.support.polling import until
 from tests.support.servers import HERE, member
 from tests.support.stock import Stock
 
@@ -62,3 +64,17 @@ async def test_a_stream_does_not_delay_a_shutdown(tmp_path):
             assert await next_event(stream) == (None, {"result": 0})
         assert (await next_event(stream))[0] == "failed"
         assert await stream.content.read() == b""
+
+
+async def test_a_stream_goes_on_when_its_node_lets_go_of_the_polls(tmp_path):
+    async with (
+        member(tmp_path, Stock, http=HERE) as server,
+        aiohttp.ClientSession(f"http://{server.http_address}") as http,
+        http.get("/v1/watch/share?item=tea") as stream,
+    ):
+        assert await next_event(stream) == (None, {"result": 1})
+        replica = server.node.replica(META_GROUP)
+        await until(lambda: replica.counts.watches == 1, timeout=60)
+        replica.watches.end()
+        await http.post("/v1/put", json={"item": "tea", "count": 2})
+        assert await next_event(stream) == (None, {"result": 0.5})
