@@ -92,8 +92,6 @@ class _Replay:
         """The index, the events and their size, for each entry whose results have yet to be verified."""
         self.doubtful_at: Index = 0
         """The last entry with a failure that may be this host's alone."""
-        self.published_to: Index = 0
-        """The last entry whose events this replay has added to the node's stream."""
         self._last_command: Index = 0
         self.results_to = self.state_to = self.index
         """The indexes up to which a snapshot, the node's own records or the log's digests vouch for the replay."""
@@ -168,6 +166,8 @@ class Standby:
         self._changed = asyncio.Event()
         self._base: Manifest | None = None
         self._replay: _Replay | None = None
+        self._published_to: Index = 0
+        """The last entry whose events a replay has added to the node's stream. A retry does not add them again."""
         self._tried: Code | None = None
         self._own_turn_after: Index = 0
         self._searched_to: Index = 0
@@ -524,12 +524,12 @@ class Standby:
             replay.withheld and replay.withheld[0][0] <= last and (events := self._queue.events) is not None
         ):
             if (index := replay.withheld[0][0]) == events.end.index:
-                replay.published_to = index
+                self._published_to = index
             events.add_events(*replay.withheld.popleft())
 
     async def _take_back_events(self, replay: _Replay) -> None:
         """Remove the unverified events of a replay that has turned out wrong. They come with a peer's snapshot."""
-        if replay.published_to > replay.results_to and self._queue.events is not None:
+        if self._published_to > replay.results_to and self._queue.events is not None:
             await self._queue.events.take_back(replay.results_to + 1)
 
     def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from raftlog import Context, Machine, command
 from raftlog.admin import Refused
 from raftlog.core.deployment import MARK, Record, Stage, encode_record
+from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.codes import LocalHelper
@@ -62,9 +63,24 @@ class Unlucky(Till):
         return super().pay(context)
 
 
-@pytest.mark.parametrize("wrong", [Unlucky, Dearest])
+@pytest.mark.parametrize(("wrong", "crashes"), [(Unlucky, 0), (Dearest, 0), (Dearest, 1)])
 @till_test()
-async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong):
+async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong, crashes, monkeypatch):
+    def crash_before_the_difference(*arguments):
+        try:
+            compare(*arguments)
+        except OldCodeUnusable as error:
+            raise next(failures, error) from None
+
+    async def take_back_and_note(events, first):
+        await take_back(events, first)
+        ends.append(events.end.index)
+
+    compare, take_back, ends = Standby._compare, EventStream.take_back, []
+    failures = iter([OldCodeUnusable("the helper has crashed")] * crashes)
+    monkeypatch.setattr(Standby, "_compare", crash_before_the_difference)
+    monkeypatch.setattr(EventStream, "take_back", take_back_and_note)
+
     async def read_fees(count):
         async with (
             client_of(world, "subscriber", [follower], follow=False) as client,
@@ -77,14 +93,19 @@ async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong):
     follower.codes.stored = dict.fromkeys(follower.codes.stored, wrong)
     with patch.object(Switching, "run"):
         await restart(world, Dearer, follower)
-        await pay(world, 4)
+        await pay(world)
+        first_payment = node_of(leader_of(world)).applied(META_GROUP)
+        await pay(world, 3)
         early = asyncio.create_task(read_fees(5 if wrong is Unlucky else 0))
         await asyncio.sleep(0.5)
     await restart(world, Dearer, *others)
     await wait_until_in_force(*world.hosts)
+    assert list(failures) == []
     await pay(world)
     assert await read_fees(5) == [1, 1, 1, 1, 2]
     assert await early in ([], [1, 1, 1, 1, 2])
+    if wrong is Dearest:  # all events share a file here, so the fees do not show how far they were removed
+        assert ends[0] <= first_payment
 
 
 class Deduplicating(Machine, emits=[Paid]):
