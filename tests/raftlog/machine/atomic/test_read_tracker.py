@@ -24,7 +24,7 @@ READS = {
     "greatest": lambda self, *_: next(reversed(self.rows.values()), None),
     "copy": lambda self, *_: self.rows.copy(),
     "equal": lambda self, key, _: self.rows == {key: 1},
-    "nested": lambda self, key, _: (list(self.rows), self.rows.get(key)),
+    "nested": lambda self, key, _: (list(self.rows.range("")), self.rows.get(key)),
     "chosen": lambda self, *_: self.rows.get(self.chosen),
     "joined": lambda self, key, other: [self.rows.get(self.links.get(each, "")) for each in (key, other)],
 }

@@ -63,7 +63,7 @@ class Unlucky(Till):
         return super().pay(context)
 
 
-@pytest.mark.parametrize(("wrong", "crashes"), [(Unlucky, 0), (Dearest, 0), (Dearest, 1)])
+@pytest.mark.parametrize("wrong, crashes", [(Unlucky, 0), (Dearest, 0), (Dearest, 1)])
 @till_test()
 async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong, crashes, monkeypatch):
     def crash_before_the_difference(*arguments):
