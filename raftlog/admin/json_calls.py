@@ -82,7 +82,8 @@ async def call_method(
             if kinds == {"command"}:  # an earlier release would run it
                 return Reply("invalid", reason=f"{method} is a command: only a query can be watched")
             # A silent node must leave time for another. The retry does not wait again.
-            remaining, call.seen = min(remaining, POLL_SECONDS + _PROBE_SECONDS), NOTHING
+            if call.seen != NOTHING:
+                remaining, call.seen = min(remaining, POLL_SECONDS + _PROBE_SECONDS), NOTHING
         reply = await _send(dialer, address, request, remaining, is_query=kinds == {"query"})
         if reply.outcome == "unknown" and key:
             unknown = reply

@@ -48,7 +48,7 @@ _ASK_AGAIN: Final = refusal(
 class _Poll:
     """One watcher's wait for a result with another digest than `seen`."""
 
-    __slots__ = ("caller", "done", "ends_at", "runs_before", "seen", "watch")
+    __slots__ = ("caller", "done", "ends_at", "is_overdue", "runs_before", "seen", "watch")
 
     def __init__(
         self, watch: "_Watch", seen: int, caller: QueryCaller, done: Callable[[Result], None], ends_at: Micros
@@ -58,6 +58,7 @@ class _Poll:
         self.caller = caller
         self.done: Callable[[Result], None] | None = done
         self.ends_at = ends_at
+        self.is_overdue = False
         self.runs_before = watch.runs
         """The number of runs that began before the poll came, and so may have read too old a state."""
 
@@ -103,7 +104,7 @@ class Watches(QueryCaller):
 
     Invariants:
 
-    - Each poll is answered once, within `POLL_SECONDS`.
+    - Each poll is answered once: within `POLL_SECONDS`, or when the run ends that was under way by then.
     - A result is of a state that is not older than the state at the poll's arrival.
     - A watch whose polls may have missed a change is queued or running.
     - Results come only from a state whose queries need no confirmation.
@@ -273,7 +274,18 @@ class Watches(QueryCaller):
         """End the polls that have waited long enough, and forget the watches that nobody has polled since."""
         polls, is_due = self._polls, bool(self._polls) and self._polls[0].ends_at <= now + _TIMER_RESOLUTION
         while polls and (polls[0].done is None or (is_due and polls[0].ends_at <= now + _SWEEP_TIME)):
-            self._answer(polls.popleft(), UNCHANGED)
+            # The next poll would be too new for the run, so a query that outlasts a poll would never yield.
+            if (
+                (poll := polls.popleft()).done
+                and poll.watch.is_running
+                and poll.runs_before < poll.watch.runs
+            ):
+                poll.ends_at, poll.watch.used_at = now + _POLL_TIME, now
+                self._watches[poll.watch.body] = self._watches.pop(poll.watch.body, poll.watch)
+                poll.is_overdue = True
+                polls.append(poll)
+            else:
+                self._answer(poll, UNCHANGED)
         if len(polls) > 4 * self._counts.watches + 1024:  # answered polls wait behind a quiet one
             self._polls = deque(poll for poll in polls if poll.done is not None)
         while (
@@ -355,6 +367,8 @@ class Watches(QueryCaller):
         for poll in list(watch.polls):
             if poll.seen != watch.digest and (poll.runs_before < watch.runs or not watch.is_outdated):
                 cost += self._answer(poll, result)
+            elif poll.is_overdue:
+                cost += self._answer(poll, UNCHANGED)
         self._pay(self._lane_of(watch), cost)
         self._enqueue(watch)
         self.wake()

@@ -7,7 +7,7 @@ from xxhash import xxh3_64_intdigest
 from raftlog.machine.result import Kind, Result, refusal
 
 POLL_SECONDS: Final = 4.0
-"""The max time for which a node holds a poll."""
+"""The max time for which a node holds a poll, unless its query is still running."""
 REPEAT_SECONDS: Final = 0.25
 """The pause between polls that a node answers at once with the same result, as earlier releases do."""
 NOTHING: Final = 0

@@ -102,6 +102,21 @@ async def test_a_background_run_does_not_answer_a_poll_that_came_after_a_write(w
     held.end()
 
 
+@pytest.mark.parametrize("has_changed", [True, False])
+@cluster_test(machine=Stock)
+async def test_a_poll_waits_for_a_run_that_outlasts_it(world, has_changed):
+    run, answers, result = world.loop.create_future(), [], Result(Kind.OK, b"\0")
+    replica = leader_of(world).node.replica(META_GROUP)
+    held = watches.Watches(replica.state, replica.counts, lambda *_: [run], lambda: True, lambda: None)
+    seen = watching.NOTHING if has_changed else watching.digest_of(result)
+    held.add_poll(encode_call(Stock.total), seen, PATIENT_CALLER, answers.append)
+    await asyncio.sleep(2.5 * watching.POLL_SECONDS)
+    run.set_result(result)
+    await asyncio.sleep(0.01)
+    assert answers == [result if has_changed else watching.UNCHANGED]
+    held.end()
+
+
 @cluster_test(machine=Stock)
 async def test_a_full_node_rejects_new_watches_and_keeps_the_others(world, monkeypatch):
     monkeypatch.setattr(watching, "MAX_WATCHES", 3)
